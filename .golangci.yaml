@@ -112,6 +112,7 @@ linters:
           files:
             - "**/server/**"
             - "!**/server/servertest/**"
+            - "!**/replicatest/**"
             - "!$test"
           deny:
             - pkg: database/sql
@@ -126,10 +127,19 @@ linters:
               desc: use the interfaces of package storage
             - pkg: github.com/queuebox/queuebox/storage/sqlite
               desc: use the interfaces of package storage
-        # The broker and the packages below it are independent of any transport.
-        broker:
+        # The layers of a replica are independent of any transport. test/deps checks their order.
+        layers:
           files:
-            - "**/server/broker/**"
+            - "**/server/internal/api/**"
+            - "**/server/internal/store/**"
+            - "**/server/internal/telemetry/**"
+            - "**/server/internal/access/**"
+            - "**/server/internal/catalog/**"
+            - "**/server/internal/broker/**"
+            - "**/server/internal/admin/**"
+            - "**/server/internal/schedule/**"
+            - "**/server/internal/diagnosis/**"
+            - "**/server/internal/replica/**"
             - "!$test"
           deny:
             - pkg: google.golang.org/grpc
@@ -138,23 +148,24 @@ linters:
               desc: transport types belong in server/internal/grpcapi
             - pkg: github.com/queuebox/queuebox/gen
               desc: transport types belong in server/internal/grpcapi
-        # Transports only convert. Package connlimit is part of the gRPC transport.
+        # Transports only convert.
         grpcapi:
           files:
             - "**/server/internal/grpcapi/**"
             - "!$test"
-          list-mode: lax
-          allow:
-            - github.com/queuebox/queuebox/server/internal/connlimit
           deny:
-            - pkg: github.com/queuebox/queuebox/server/internal
-              desc: add an operation to server/broker instead
+            - pkg: github.com/queuebox/queuebox/server/internal/store
+              desc: call an operation, which authorizes the caller
+            - pkg: github.com/queuebox/queuebox/server/internal/catalog
+              desc: call an operation, which authorizes the caller
         httpapi:
           files:
             - "**/server/internal/httpapi/**"
             - "!$test"
           list-mode: lax
           allow:
+            - github.com/queuebox/queuebox/server/internal/access
+            - github.com/queuebox/queuebox/server/internal/api
             - github.com/queuebox/queuebox/server/internal/grpcapi
           deny:
             - pkg: github.com/queuebox/queuebox/server/internal
@@ -226,6 +237,7 @@ linters:
             - "**/internal/observe/**"
             - "**/internal/storeop/**"
             - "**/internal/wireid/**"
+            - "!**/replicatest/**"
             - "!$test"
           deny:
             - pkg: github.com/stretchr/testify
@@ -299,17 +311,17 @@ linters:
       - ^gen/
     rules:
       # Tests use weak random numbers, write world-readable files and start subprocesses.
-      - path: (_test\.go$|^test/|^storage/storagetest/|^bench/)
+      - path: (_test\.go$|^test/|^storage/storagetest/|/replicatest/|^bench/)
         linters:
           - gosec
           - noctx
           - contextcheck
       # Micro-optimizations do not matter in tests.
-      - path: (_test\.go$|^test/|^storage/storagetest/|^bench/)
+      - path: (_test\.go$|^test/|^storage/storagetest/|/replicatest/|^bench/)
         linters:
           - prealloc
           - perfsprint
-      - path: (_test\.go$|^test/|^storage/storagetest/|^bench/|^cmd/|metrics\.go$)
+      - path: (_test\.go$|^test/|^storage/storagetest/|/replicatest/|^bench/|^cmd/|metrics\.go$)
         text: use the database clock
         linters:
           - forbidigo

@@ -25,7 +25,13 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/schedule"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -129,7 +135,7 @@ func TestA10RateLimitErrorHasRetryInfo(t *testing.T) {
 type roleHarness struct {
 	*harness
 	tokens map[string]string
-	root   broker.Caller
+	root   access.Caller
 	// transport selects how invoke sends a request: "gRPC", "JSON" or, for Enqueue, "raw".
 	transport string
 }
@@ -147,7 +153,7 @@ func serveRoles(t *testing.T, change ...func(*Config)) *roleHarness {
 		tokens[string(role)] = token
 	}
 	h := serve(t, append(change, func(c *Config) { c.Security.AuthFile = path })...)
-	return &roleHarness{h, tokens, broker.Caller{Principal: auth.Unrestricted("root")}, "gRPC"}
+	return &roleHarness{h, tokens, access.Caller{Principal: auth.Unrestricted("root")}, "gRPC"}
 }
 
 // as returns a context with the token of a role. The empty role has no token.
@@ -194,40 +200,40 @@ func (h *roleHarness) rpcs() (out []protoreflect.MethodDescriptor) {
 // target holds the queue name and the claim that a request refers to.
 type target struct {
 	queue string
-	claim broker.ClaimRef
+	claim api.ClaimRef
 }
 
 // newTarget creates a queue with a schedule and one claimed, one dead and one pending message.
 // The claimed message has a checkpoint.
 func (h *roleHarness) newTarget(queue string) target {
-	b, ctx := h.server.Broker(), h.ctx()
-	_, err := b.Enqueue(ctx, h.root, slices.Repeat([]broker.NewMessage{{Queue: queue, Payload: []byte("x")}}, 3))
+	b, ctx := h.server.replica, h.ctx()
+	_, err := b.Broker.Enqueue(ctx, h.root, slices.Repeat([]storage.NewMessage{{Queue: queue, Payload: []byte("x")}}, 3))
 	require.NoError(h.t, err)
-	res, err := b.Claim(ctx, h.root, broker.ClaimRequest{Queue: queue, MaxMessages: 2, Lease: time.Hour})
+	res, err := b.Broker.Claim(ctx, h.root, broker.ClaimRequest{Queue: queue, MaxMessages: 2, Lease: time.Hour})
 	require.NoError(h.t, err)
 	require.Len(h.t, res.Messages, 2)
-	_, _, err = b.SettleOne(ctx, h.root, broker.Settlement{Queue: queue, Claim: broker.RefOf(res.Messages[1]), Action: storage.ActionDeadLetter})
+	_, _, err = b.Broker.SettleOne(ctx, h.root, broker.Settlement{Queue: queue, Claim: api.RefOf(res.Messages[1]), Action: storage.ActionDeadLetter})
 	require.NoError(h.t, err)
-	_, err = b.Renew(ctx, h.root, queue, []broker.Renewal{{Claim: broker.RefOf(res.Messages[0]), Lease: time.Hour, Checkpoint: storage.Checkpoint{Data: []byte("x"), HasData: true}}})
+	_, err = b.Broker.Renew(ctx, h.root, queue, []broker.Renewal{{Claim: api.RefOf(res.Messages[0]), Lease: time.Hour, Checkpoint: storage.Checkpoint{Data: []byte("x"), HasData: true}}})
 	require.NoError(h.t, err)
-	_, err = b.PutSchedule(ctx, h.root, broker.ScheduleSpec{Queue: queue, Name: "s", Cron: "0 0 29 2 *", Payload: []byte("x")})
+	_, err = b.Scheduler.PutSchedule(ctx, h.root, schedule.Spec{Queue: queue, Name: "s", Cron: "0 0 29 2 *", Payload: []byte("x")})
 	require.NoError(h.t, err)
-	return target{queue, broker.RefOf(res.Messages[0])}
+	return target{queue, api.RefOf(res.Messages[0])}
 }
 
 // requireDenied checks that a request is denied and changes nothing. The response must be the same
 // for a queue that does not exist (A6).
 func (h *roleHarness) requireDenied(t *testing.T, role string, rpc protoreflect.MethodDescriptor, existing target) {
 	t.Helper()
-	b, missing := h.server.Broker(), target{existing.queue + ".not", existing.claim}
+	b, missing := h.server.replica, target{existing.queue + ".not", existing.claim}
 	state := func() []any {
-		q, err := b.GetQueue(t.Context(), h.root, existing.queue)
+		q, err := b.Admin.GetQueue(t.Context(), h.root, existing.queue)
 		require.NoError(t, err)
-		ms, _, err := b.ListMessages(t.Context(), h.root, broker.ListRequest{Queue: existing.queue})
+		ms, _, err := b.Admin.ListMessages(t.Context(), h.root, admin.ListRequest{Queue: existing.queue})
 		require.NoError(t, err)
-		_, err = b.GetQueue(t.Context(), h.root, missing.queue)
+		_, err = b.Admin.GetQueue(t.Context(), h.root, missing.queue)
 		require.ErrorContains(t, err, "QUEUE_NOT_FOUND")
-		schedule, err := b.GetSchedule(t.Context(), h.root, existing.queue, "s", true)
+		schedule, err := b.Scheduler.GetSchedule(t.Context(), h.root, existing.queue, "s", true)
 		require.NoError(t, err)
 		return []any{q, ms, schedule}
 	}
@@ -308,18 +314,18 @@ func TestM10FailedReloadOfTheAuthFileIsExplained(t *testing.T) {
 	valid, err := os.ReadFile(path)
 	require.NoError(t, err)
 	withFakeClock(t, func(t *testing.T, h *harness) {
-		root := broker.Caller{Principal: auth.Unrestricted("root")}
-		_, err := h.server.Broker().CreateQueue(t.Context(), root, broker.QueueSpec{Name: "q"})
+		root := access.Caller{Principal: auth.Unrestricted("root")}
+		_, err := h.server.replica.Admin.CreateQueue(t.Context(), root, api.QueueSpec{Name: "q"})
 		require.NoError(t, err)
-		after := func(content []byte) broker.QueueFinding {
+		after := func(content []byte) diagnosis.QueueFinding {
 			require.NoError(t, os.WriteFile(path, content, 0o600))
-			time.Sleep(broker.FaultGrace + 5*time.Second)
-			x, err := h.server.Broker().ExplainQueue(t.Context(), root, "q")
+			time.Sleep(fault.UsualGrace + 5*time.Second)
+			x, err := h.server.replica.Diagnoser.ExplainQueue(t.Context(), root, "q")
 			require.NoError(t, err)
 			return x.Findings[0]
 		}
 		f := after([]byte("other-tenant: 1"))
-		require.Equal(t, broker.CauseReloadFailed, f.Cause)
+		require.Equal(t, api.CauseReloadFailed, f.Cause)
 		require.Contains(t, f.Description, "The auth file could not be reloaded")
 		require.NotContains(t, f.Description, "other-tenant")
 		require.False(t, after(valid).Problem)

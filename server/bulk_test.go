@@ -186,7 +186,7 @@ func TestBulkStopsOnDrain(t *testing.T) {
 	h := serve(t, func(c *Config) { c.DrainTimeout = time.Minute })
 	h.addDead(n)
 	h.faults.Inject(faults.Redrive, faults.Fault{OnCall: func() {
-		h.server.broker.Drain() // stop also drains, but possibly after this storage call
+		h.server.replica.Broker.Drain() // stop also drains, but possibly after this storage call
 		go h.stop()
 	}})
 	count, more, err := h.bulk(h.ctx(), faults.Redrive, false)

@@ -20,13 +20,13 @@ type claimed struct {
 // startClaim starts a claim in the background and returns once the server has registered it.
 func (h *harness) startClaim(ctx context.Context, r *queueboxv1.ClaimRequest) <-chan claimed {
 	h.t.Helper()
-	before := h.server.Broker().WaitingClaims()
+	before := h.server.replica.Broker.WaitingClaims()
 	ch := make(chan claimed, 1)
 	go func() {
 		out, err := h.Claim(ctx, r)
 		ch <- claimed{out, err}
 	}()
-	require.Eventually(h.t, func() bool { return h.server.Broker().WaitingClaims() == before+1 }, 10*time.Second, time.Millisecond)
+	require.Eventually(h.t, func() bool { return h.server.replica.Broker.WaitingClaims() == before+1 }, 10*time.Second, time.Millisecond)
 	return ch
 }
 
@@ -125,7 +125,7 @@ func TestC15CancelledClaimIsUnclaimed(t *testing.T) {
 	}})
 	_, err := h.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	require.Equal(t, codes.Canceled, detailsOf(t, err).code)
-	h.eventually("the server has seen the cancellation", func() bool { return h.server.Broker().WaitingClaims() == 0 })
+	h.eventually("the server has seen the cancellation", func() bool { return h.server.replica.Broker.WaitingClaims() == 0 })
 	close(abandoned)
 	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	require.NoError(t, err)

@@ -24,9 +24,21 @@ func (s *Server) mountConsole() {
 	if s.cfg.Console == ConsoleOff {
 		return
 	}
+	r := s.replica
 	s.http.MountConsole(console.New(console.Config{
-		Broker: s.broker, Monitor: monitor.New(s.broker), Relay: s.relay, Authenticator: s.authn,
-		Authenticate: s.http.Authenticate, Admit: s.http.Admit, Report: s.http.Report, ReadOnly: s.cfg.Console != ConsoleOn,
-		NotReady: func() string { return strings.TrimPrefix(s.unreadyCause(), "not ready: ") },
+		Access:        r.Access,
+		Broker:        r.Broker,
+		Admin:         r.Admin,
+		Scheduler:     r.Scheduler,
+		Diagnoser:     r.Diagnoser,
+		Sessions:      s.sessions,
+		Monitor:       monitor.New(r.Access, r.Admin, r.Diagnoser, r.Metrics.Recovered),
+		Relay:         s.relay,
+		Authenticator: s.authn,
+		Authenticate:  s.http.Authenticate,
+		Admit:         s.http.Admit,
+		Report:        s.http.Report,
+		ReadOnly:      s.cfg.Console != ConsoleOn,
+		NotReady:      func() string { return strings.TrimPrefix(s.unreadyCause(), "not ready: ") },
 	}))
 }

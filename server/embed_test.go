@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 func TestNewAppliesOptionsAndRegisterer(t *testing.T) {
@@ -20,7 +20,7 @@ func TestNewAppliesOptionsAndRegisterer(t *testing.T) {
 	reg, cfg := prometheus.NewRegistry(), DefaultConfig()
 	cfg.Store, cfg.Registry = h.faults, prometheus.WrapRegistererWithPrefix("app_", reg)
 	s, err := New(cfg, grpc.ChainUnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
-		return nil, &broker.Error{Reason: broker.ReasonPermissionDenied}
+		return nil, &api.Error{Reason: api.ReasonPermissionDenied}
 	}))
 	require.NoError(t, err)
 	lis, err := net.Listen("tcp", "127.0.0.1:0")

@@ -14,7 +14,9 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -162,12 +164,12 @@ func TestG5GroupSettings(t *testing.T) {
 			return `"group_overrides": {` + strings.Join(entries, ",") + "}"
 		}
 		const update = `{"queue": {$q, %s}, "update_mask": "groupOverrides,maxInFlightPerGroup"}`
-		q := c.call("admin", "UpdateQueue", update, overrides(broker.MaxGroupOverrides)).at("queue")
-		require.Len(t, q.at("groupOverrides").value, broker.MaxGroupOverrides)
+		q := c.call("admin", "UpdateQueue", update, overrides(api.MaxGroupOverrides)).at("queue")
+		require.Len(t, q.at("groupOverrides").value, api.MaxGroupOverrides)
 		require.Empty(t, q.text("maxInFlightPerGroup"))
 		require.Equal(t, "0.5", q.text("maxClaimsPerSecondPerGroup"))
 		for settings, field := range map[string]string{
-			overrides(broker.MaxGroupOverrides + 1):                      "group_overrides",
+			overrides(api.MaxGroupOverrides + 1):                         "group_overrides",
 			`"max_in_flight_per_group": 10001`:                           "max_in_flight_per_group",
 			`"group_overrides": {"a": {"max_in_flight": -1}}`:            `group_overrides["a"].max_in_flight`,
 			`"group_overrides": {"a": {"max_claims_per_second": "NaN"}}`: `group_overrides["a"].max_claims_per_second`,
@@ -181,7 +183,7 @@ func TestG5GroupSettings(t *testing.T) {
 
 func TestListQueuesFitsOverridesInAResponse(t *testing.T) {
 	h, overrides := serve(t), map[string]*queueboxv1.GroupLimit{}
-	for i := range broker.MaxGroupOverrides {
+	for i := range api.MaxGroupOverrides {
 		overrides[fmt.Sprintf("%0255d", i)] = &queueboxv1.GroupLimit{MaxInFlight: 1}
 	}
 	const queues = 17 // more than the 4 MiB that the client accepts
@@ -201,7 +203,7 @@ func TestListQueuesFitsOverridesInAResponse(t *testing.T) {
 
 func TestG4InvalidCombinationsStoreNothing(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
-		long := strings.Repeat("x", broker.MaxNameBytes+1)
+		long := strings.Repeat("x", api.MaxNameBytes+1)
 		for options, field := range map[string]string{
 			`"group_key": "` + long + `"`:                               "group_key",
 			`"after_group": "` + long + `"`:                             "after_group",
@@ -272,7 +274,7 @@ func TestRawEnqueueAcceptsFlowOptions(t *testing.T) {
 	for _, query := range []string{"group_key=g", "after_group=g&hold_on_dead=true", "ordering_key=k", "ordering_key=k&replace_pending=true&max_delay_ms=5"} {
 		require.Equal(t, http.StatusOK, h.post(rawPath+"?"+query, "x").status, query)
 	}
-	ms, _, err := h.server.Broker().ListMessages(h.ctx(), broker.Caller{}, broker.ListRequest{Queue: "q"})
+	ms, _, err := h.server.replica.Admin.ListMessages(h.ctx(), access.Caller{}, admin.ListRequest{Queue: "q"})
 	require.NoError(t, err)
 	require.Equal(t, "g", ms[3].GroupKey)
 	require.Equal(t, storage.Flow{AfterGroup: "g", HoldOnDead: true}, ms[2].Flow)

@@ -12,8 +12,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
+	"github.com/queuebox/queuebox/server/internal/store"
 )
 
 // HealthCauseTrailer is the trailer in which a gRPC health check reports why the server is not
@@ -46,7 +47,7 @@ func (s *Server) HTTP() http.Handler {
 			return
 		}
 		_, _ = io.WriteString(w, "ok\n")
-		if warning := s.broker.Warning(); warning != "" {
+		if warning := s.replica.DB.DiskWarning(); warning != "" {
 			_, _ = io.WriteString(w, "warning: "+warning+"\n")
 		}
 	})
@@ -70,12 +71,16 @@ func (s *Server) unreadyCause() string {
 	return describeUnready(s.notReady)
 }
 
+// DescribeUnready returns the text with which /readyz reports an error from opening the store. The
+// text is safe to show to any client.
+func DescribeUnready(err error) string { return describeUnready(store.Unready(err)) }
+
 // describeUnready returns the cause of unreadiness in a form that is safe to show to any client.
 func describeUnready(err error) string {
 	if errors.Is(err, errStarting) || errors.Is(err, errDraining) {
 		return err.Error()
 	}
-	return "not ready: " + broker.AsError(err).Message
+	return "not ready: " + api.AsError(err).Message
 }
 
 // watchReady probes the database and its schema until ctx ends (D7).
@@ -93,7 +98,7 @@ func (s *Server) watchReady(ctx context.Context) {
 func (s *Server) checkReady(ctx context.Context) {
 	call, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	s.setReadiness(ctx, s.broker.Ready(call))
+	s.setReadiness(ctx, s.replica.DB.Check(call))
 }
 
 // setReadiness records the result of a readiness check; a nil err means ready. If the result

@@ -114,7 +114,7 @@ func TestMetricsPage(t *testing.T) {
 	secure := serve(t, func(c *Config) {
 		c.Security = authn.Config{CertFile: cert.CertFile, KeyFile: cert.KeyFile, AuthFile: authFile}
 	})
-	h.server.Broker().Refused(h.ctx(), nil, "Enqueue", "connections") // the metric has no series until a refusal
+	h.server.replica.Access.Refused(h.ctx(), nil, "Enqueue", "connections") // the metric has no series until a refusal
 	var scraped []string
 	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\S+) `).FindAllStringSubmatch(h.scrape()+secure.scrape(), -1) {
 		scraped = append(scraped, m[1])

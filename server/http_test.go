@@ -104,7 +104,7 @@ func (h *harness) waitingClaim() net.Conn {
 	h.t.Helper()
 	const request = `{"queue": "q", "waitMs": 20000}`
 	conn := h.open(claimPath, len(request), request)
-	h.eventually("the claim waits", func() bool { return h.server.Broker().WaitingClaims() == 1 })
+	h.eventually("the claim waits", func() bool { return h.server.replica.Broker.WaitingClaims() == 1 })
 	return conn
 }
 
@@ -124,7 +124,7 @@ func (h *harness) serveConsole(w http.ResponseWriter, r *http.Request) {
 	}
 	caller, err := h.server.http.Authenticate(r)
 	if queue := r.URL.Query().Get("queue"); err == nil && queue != "" {
-		_, err = h.server.Broker().SetPaused(r.Context(), caller, queue, true)
+		_, err = h.server.replica.Admin.SetPaused(r.Context(), caller, queue, true)
 	}
 	if err != nil {
 		status, e := h.server.http.Report(r.Context(), err)

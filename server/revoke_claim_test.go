@@ -70,8 +70,8 @@ func TestRevokeClaimForgetsTheLease(t *testing.T) {
 	h := serve(t)
 	id := h.enqueue("q", "x")
 	h.claim()
-	require.Equal(t, 1, h.server.Broker().ActiveLeases())
+	require.Equal(t, 1, h.server.replica.Broker.ActiveLeases())
 	_, err := h.revoke(id, false)
 	require.NoError(t, err)
-	require.Zero(t, h.server.Broker().ActiveLeases())
+	require.Zero(t, h.server.replica.Broker.ActiveLeases())
 }

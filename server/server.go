@@ -20,15 +20,19 @@ import (
 
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
+	"github.com/queuebox/queuebox/server/internal/console"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 	"github.com/queuebox/queuebox/server/internal/httpapi"
+	"github.com/queuebox/queuebox/server/internal/replica"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/server/relay"
 )
 
 // MaxPayloadLimit is the largest allowed Config.MaxPayloadBytes.
-const MaxPayloadLimit = broker.MaxPayloadLimit
+const MaxPayloadLimit = api.MaxPayloadLimit
 
 // settleGrace limits how long shutdown waits for workers to report the outcome of the messages that
 // they have claimed. Leases are stored in the database, so a worker that takes longer can still
@@ -38,7 +42,7 @@ const settleGrace = 5 * time.Second
 // Config configures a Server. Start from [DefaultConfig] and set Store. The limits on connections
 // and buffers apply separately to each listener.
 type Config struct {
-	broker.Config
+	options.Options
 	// Security configures TLS and authentication. If it enables authentication, in-process callers
 	// of the broker must also identify themselves with an auth.Principal, such as the one that
 	// auth.Unrestricted returns.
@@ -70,22 +74,23 @@ type Config struct {
 // DefaultConfig returns a Config that lacks only a Store.
 func DefaultConfig() Config {
 	return Config{
-		Config: broker.DefaultConfig(), DrainTimeout: 20 * time.Second, MaxConnectionAge: 30 * time.Minute,
+		Options: options.Default(), DrainTimeout: 20 * time.Second, MaxConnectionAge: 30 * time.Minute,
 		MaxClientConnections: 2000, MaxBufferBytes: 64 << 20,
 	}
 }
 
 // Server is one QueueBox replica.
 type Server struct {
-	cfg     Config
-	broker  *broker.Broker
-	grpc    *grpcapi.Server
-	http    *httpapi.Server
-	relay   *relay.Relay
-	inbox   *httpapi.Listener
-	authn   *authn.Authenticator
-	limiter *connlimit.Limiter
-	started atomic.Bool
+	cfg      Config
+	replica  *replica.Replica
+	sessions *console.Sessions
+	grpc     *grpcapi.Server
+	http     *httpapi.Server
+	relay    *relay.Relay
+	inbox    *httpapi.Listener
+	authn    *authn.Authenticator
+	limiter  *connlimit.Limiter
+	started  atomic.Bool
 
 	ready prometheus.Gauge
 	mu    sync.Mutex
@@ -109,19 +114,21 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		cfg.Origin = grpcapi.Origin
 	}
 	cfg.RequirePrincipal = cfg.RequirePrincipal || cfg.Security.AuthFile != ""
-	var b *broker.Broker
-	limiter, collectors, err := newLimiter(&cfg, func(p *auth.Principal, limit string) { b.Refused(context.Background(), p, grpcapi.ActionClose, limit) })
+	var r *replica.Replica
+	limiter, collectors, err := newLimiter(&cfg, func(p *auth.Principal, limit string) {
+		r.Access.Refused(context.Background(), p, grpcapi.ActionClose, limit)
+	})
 	if err != nil {
 		return nil, err
 	}
 	// Delay a principal's claims while its unsent responses pile up. The server could otherwise claim
 	// messages faster than it can send them, and disconnect healthy workers.
 	cfg.BeforeClaim = limiter.WaitForReaders
-	b, err = broker.New(cfg.Config)
+	r, err = replica.New(cfg.Options)
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{cfg: cfg, broker: b, limiter: limiter, notReady: errStarting, ready: prometheus.NewGauge(prometheus.GaugeOpts{
+	s := &Server{cfg: cfg, replica: r, limiter: limiter, notReady: errStarting, ready: prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "queuebox_ready", Help: "1 while the database is reachable, its schema is supported and the server is not draining.",
 	})}
 	for _, c := range append(collectors, s.ready) {
@@ -129,45 +136,51 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 			return nil, fmt.Errorf("register metrics: %w", err)
 		}
 	}
+	s.sessions = console.NewSessions(r.DB, r.Access, r.Broker.Jobs)
 	if s.authn, err = authn.New(cfg.Security, cfg.Logger, cfg.Registry); err != nil {
 		return nil, err
 	}
-	s.authn.Audit = func(params ...any) { b.Audit(context.Background(), nil, "ChangeAccess", "", nil, params...) }
+	s.authn.Audit = func(params ...any) {
+		r.Access.AuditAction(context.Background(), nil, "ChangeAccess", "", nil, params...)
+	}
 	s.authn.Reloaded = func(file string, failed bool) {
 		if !failed {
-			b.ClearFault(broker.CauseReloadFailed, file)
+			r.Faults.Clear(api.CauseReloadFailed, file)
 			return
 		}
 		// The error can name principals, so only the log has it. A certificate and its key may be
 		// replaced one after the other, which the grace period allows for.
-		b.RaiseFault(broker.Fault{
-			Cause: broker.CauseReloadFailed, Subject: file, Grace: broker.FaultGrace,
+		r.Faults.Raise(fault.Fault{
+			Cause: api.CauseReloadFailed, Subject: file, Grace: fault.UsualGrace,
 			Description: "The " + file + " could not be reloaded, so the previous version is still in use. The replica's log says why.",
 		})
 	}
-	s.relay, err = relay.New(cfg.Relay, relay.Options{
-		Broker: b, Logger: cfg.Logger, Registry: cfg.Registry,
+	s.relay, err = relay.New(cfg.Relay, r, relay.Options{
+		Logger: cfg.Logger, Registry: cfg.Registry,
 		QueueDefaults: cfg.QueueDefaults, MaxPayloadBytes: cfg.MaxPayloadBytes, StopTimeout: cfg.DrainTimeout,
 	})
 	if err != nil {
 		return nil, err
 	}
-	s.grpc, err = grpcapi.New(b, grpcapi.Config{Config: cfg.Config, MaxConnectionAge: cfg.MaxConnectionAge, Authenticator: s.authn, Limiter: limiter, Options: opts})
+	s.grpc, err = grpcapi.New(r, grpcapi.Config{
+		Options:          cfg.Options,
+		MaxConnectionAge: cfg.MaxConnectionAge,
+		Authenticator:    s.authn,
+		Limiter:          limiter,
+		ReplayRejected:   s.relay.ReplayRejected,
+		ServerOptions:    opts,
+	})
 	if err != nil {
 		return nil, err
 	}
 	httpConfig := httpapi.Config{
-		Logger: cfg.Logger, Policy: b, Authenticator: s.authn, Hosts: cfg.HTTPHosts, MaxPayloadBytes: cfg.MaxPayloadBytes,
+		Logger: cfg.Logger, Policy: r.Access, Authenticator: s.authn, Hosts: cfg.HTTPHosts, MaxPayloadBytes: cfg.MaxPayloadBytes,
 		MaxBufferBytes: cfg.bufferLimit(), MaxConnections: cfg.MaxClientConnections, MaxConnectionAge: cfg.MaxConnectionAge,
 	}
 	s.http = httpapi.New(s.grpc.Gateway, httpConfig)
 	s.inbox = httpapi.NewInbox(s.relay, httpConfig)
 	return s, nil
 }
-
-// Broker returns the broker, which is usable until Run or Serve returns. The Server starts and
-// stops the broker, so do not call [broker.Broker.Run].
-func (s *Server) Broker() *broker.Broker { return s.broker }
 
 // Relay returns the component that runs the sources, routers, destinations and schedules in
 // Config.Relay. Use it to reload that configuration and to read status. The Server starts and stops
@@ -223,7 +236,7 @@ func (s *Server) run(ctx context.Context, lis Listeners) error {
 	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	wg.Go(func() { s.authn.Run(background) })
-	wg.Go(func() { s.broker.Run(background) })
+	wg.Go(func() { s.replica.Run(background) })
 	wg.Go(func() { s.closeEnded(background) })
 
 	if err := s.relay.Start(ctx); err != nil && ctx.Err() == nil {
@@ -266,7 +279,7 @@ func (s *Server) drain(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.DrainTimeout)
 	defer cancel()
 	s.setReadiness(ctx, errDraining)
-	s.broker.Drain()
+	s.replica.Broker.Drain()
 	var relayStopped sync.WaitGroup
 	relayStopped.Go(s.relay.Stop)
 	s.awaitSettlements()
@@ -291,13 +304,13 @@ func (s *Server) drain(ctx context.Context) {
 	s.http.Stop()
 	s.inbox.Stop()
 	relayStopped.Wait()
-	s.broker.Flush(ctx)
+	s.replica.Broker.Flush(ctx)
 	logger.InfoContext(ctx, "drained")
 }
 
 func (s *Server) awaitSettlements() {
 	timeout := time.After(min(settleGrace, s.cfg.DrainTimeout*8/10))
-	for s.broker.ActiveLeases() > 0 || s.broker.WaitingClaims() > 0 {
+	for s.replica.Broker.ActiveLeases() > 0 || s.replica.Broker.WaitingClaims() > 0 {
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-timeout:

@@ -79,5 +79,5 @@ func TestS11MixedBatchIsCountedExactly(t *testing.T) {
 		require.Len(t, again.GetMessages(), 1)
 		require.EqualValues(t, 1, again.GetMessages()[0].GetMessage().GetAttempt())
 	}
-	require.Equal(t, 4, h.server.Broker().ActiveLeases(), "two leases with a rejected settlement, and two new ones")
+	require.Equal(t, 4, h.server.replica.Broker.ActiveLeases(), "two leases with a rejected settlement, and two new ones")
 }

@@ -24,7 +24,8 @@ import (
 	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
@@ -48,7 +49,7 @@ func serveNeighbors(t *testing.T, change ...func(*Config)) neighbors {
 		tokens[name] = token
 	}
 	h := serve(t, append(change, func(c *Config) { c.Security.AuthFile = path })...)
-	return neighbors{&roleHarness{harness: h, tokens: tokens, root: broker.Caller{Principal: auth.Unrestricted("root")}}}
+	return neighbors{&roleHarness{harness: h, tokens: tokens, root: access.Caller{Principal: auth.Unrestricted("root")}}}
 }
 
 // request sends an HTTP request that announces size bytes but contains only body.
@@ -84,7 +85,7 @@ func (h neighbors) respond(conn net.Conn) (status int, body io.Reader) {
 
 func (h neighbors) store(queue string, size int) (id string) {
 	h.t.Helper()
-	res, err := h.server.Broker().EnqueueOne(h.ctx(), h.root, broker.NewMessage{Queue: queue, Payload: make([]byte, size)})
+	res, err := h.server.replica.Broker.EnqueueOne(h.ctx(), h.root, storage.NewMessage{Queue: queue, Payload: make([]byte, size)})
 	require.NoError(h.t, err)
 	return wireid.Message(res.Items[0].Ref)
 }
@@ -227,7 +228,7 @@ func TestA15BusyConnectionsLeaveRoomForOthers(t *testing.T) {
 		worker, ctx := queueboxv1.NewWorkerServiceClient(h.dial()), h.as("hostile")
 		go func() { _, _ = worker.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "hostile", WaitMs: 20_000}) }()
 	}
-	h.eventually("the claims wait", func() bool { return h.server.Broker().WaitingClaims() == 2*limit })
+	h.eventually("the claims wait", func() bool { return h.server.replica.Broker.WaitingClaims() == 2*limit })
 	h.requireOtherServed()
 	h.requireNamed("connections")
 	require.Equal(t, 2, h.refusals("hostile", "connections"))

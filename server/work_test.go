@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
@@ -197,7 +197,7 @@ func TestWorkSurvivesStorageFailure(t *testing.T) {
 func TestC17WorkWaitsForMissingOrPausedQueue(t *testing.T) {
 	h := serve(t)
 	w := h.work(h.ctx(), 10)
-	h.eventually("the stream is waiting for messages", func() bool { return h.server.Broker().WaitingClaims() == 1 })
+	h.eventually("the stream is waiting for messages", func() bool { return h.server.replica.Broker.WaitingClaims() == 1 })
 	h.enqueue("q", "x")
 	w.Take(1)
 	_, err := h.PauseQueue(h.ctx(), &queueboxv1.PauseQueueRequest{Queue: "q"})

@@ -16,7 +16,6 @@ import (
 
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server"
-	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/backends"
 )
@@ -35,7 +34,7 @@ func awaitStore(ctx context.Context, listeners listenerTLS, c storage.Config) (s
 		if store, err = backends.Open(ctx, c); err == nil || ctx.Err() != nil || !backends.Temporary(c.URL, err) {
 			break
 		}
-		if text := "not ready: " + broker.Unready(err).Message; cause.Swap(text) != text {
+		if text := server.DescribeUnready(err); cause.Swap(text) != text {
 			c.Logger.WarnContext(ctx, waitingForDatabase, slog.Any("error", explainStorage(c.URL, "", err)))
 		}
 		if n == 0 {

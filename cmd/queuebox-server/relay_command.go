@@ -9,8 +9,8 @@ import (
 
 	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
 	"github.com/queuebox/queuebox/internal/config"
-	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/relay"
+	"github.com/queuebox/queuebox/storage"
 )
 
 type relayCmd struct {
@@ -84,7 +84,7 @@ func (c *relayTestCmd) trace(stages *relay.Config, payload []byte) (*relay.Trace
 	if c.Topic != "" {
 		values["topic"] = c.Topic
 	}
-	return stages.TraceMessage(&broker.NewMessage{
+	return stages.TraceMessage(&storage.NewMessage{
 		Queue: c.Queue, Payload: payload, ContentType: c.ContentType, Attributes: values, OrderingKey: c.OrderingKey,
 	})
 }

@@ -26,7 +26,7 @@ type Config struct {
 	sources      []*Source
 	routers      []*router
 	destinations []*destination
-	schedules    []*schedule
+	schedules    []*scheduleStage
 	queues       queuePlans
 	redactor     *strings.Replacer
 	secretFiles  []string

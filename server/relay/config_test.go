@@ -92,7 +92,7 @@ func TestRL6FormattingHidesASecret(t *testing.T) {
 }
 
 func TestRL1Reload(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, transform: b"old"}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, transform: b"old"}}`, func(t *testing.T, r *testReplica) {
 		err := r.Reload(t.Context(), r.mustParse(`destinations: {new: {mem: {}, queue-settings: {lease: 1ms}}}`))
 		require.ErrorContains(t, err, `destinations.new.queue-settings: cannot prepare queue "new"`)
 		r.add("out", withPayloads("a")...)
@@ -108,7 +108,7 @@ func TestRL1Reload(t *testing.T) {
 
 func TestQueueSettingsLimitGroups(t *testing.T) {
 	const config = `destinations: {out: {mem: {}, queue-settings: {max-in-flight-per-group: 2, max-claims-per-second-per-group: 0.5}}}`
-	withRelay(t, config, func(t *testing.T, r *replica) {
+	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		require.Equal(t, storage.GroupLimit{MaxInFlight: 2, MaxClaimsPerSecond: 0.5}, r.settings("out").PerGroup)
 	})
 }

@@ -7,7 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 )
 
 const (
@@ -32,7 +33,7 @@ func (s *Source) Connected() {
 	defer s.connection.mu.Unlock()
 	if s.connection.up.IsZero() {
 		s.connection.up = s.relay.now()
-		s.clear(broker.CauseSourceDisconnected)
+		s.clear(api.CauseSourceDisconnected)
 	}
 }
 
@@ -49,8 +50,8 @@ func (s *Source) Disconnected(ctx context.Context, err error) {
 	}
 	// Only a failure can raise the fault. A peer that is back while the source waits to retry does not.
 	c.up = time.Time{}
-	if now.Sub(c.down) >= broker.FaultGrace {
-		s.raise(broker.Fault{Cause: broker.CauseSourceDisconnected, Age: now.Sub(c.down), Description: fmt.Sprintf(
+	if now.Sub(c.down) >= fault.UsualGrace {
+		s.raise(fault.Fault{Cause: api.CauseSourceDisconnected, Age: now.Sub(c.down), Description: fmt.Sprintf(
 			"Source %q cannot read from its %s broker. Check the broker and the source's options. Last error: %.300q.", s.name, s.protocol.Name, s.errorText(err))})
 	}
 }
@@ -64,21 +65,21 @@ func (s *Source) isConnected() bool {
 // Skipped reports that the peer removed events before a Consumer had read them. The text says which.
 func (s *Source) Skipped(ctx context.Context, text string) {
 	s.failed(ctx, "skipped data", errors.New(text))
-	s.raise(broker.Fault{Cause: broker.CauseSourceSkippedData, Lasts: skippedFor, Description: fmt.Sprintf(
+	s.raise(fault.Fault{Cause: api.CauseSourceSkippedData, Lasts: skippedFor, Description: fmt.Sprintf(
 		"Source %q has skipped data: %s. Send the events again, and raise the broker's retention if they expired.", s.name, text)})
 }
 
 // SwapMark stores a short text that all replicas of the source share, and returns the previous one.
 func (s *Source) SwapMark(ctx context.Context, text string) (string, error) {
-	previous, err := s.relay.Broker.SwapMark(ctx, s.subject(), text)
+	previous, err := s.relay.db.SwapMark(ctx, s.subject(), text)
 	return string(previous.Body), err
 }
 
 // noteUnverified reports a webhook that has had no verified request since err. Anyone can send a
 // request that fails verification, so this is only a notice, which raises no alert.
 func (s *Source) noteUnverified(err error) {
-	s.relay.Broker.RaiseFault(broker.Fault{
-		Cause: broker.CauseSourceRejecting, Subject: s.verification(), Queue: s.queue, Notice: true, Grace: broker.FaultGrace, Lasts: 15 * time.Minute,
+	s.relay.faults.Raise(fault.Fault{
+		Cause: api.CauseSourceRejecting, Subject: s.verification(), Queue: s.queue, Notice: true, Grace: fault.UsualGrace, Lasts: 15 * time.Minute,
 		Description: fmt.Sprintf("Every recent request to source %q failed verification. Check its secret, unless strangers sent them. Last error: %.300q.", s.name, s.errorText(err)),
 	})
 }

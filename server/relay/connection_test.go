@@ -9,26 +9,29 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 )
 
 // findingOf returns the queue's finding with the given cause, or the zero value.
-func (r *replica) findingOf(queue string, cause broker.QueueCause) broker.QueueFinding {
+func (r *testReplica) findingOf(queue string, cause api.QueueCause) diagnosis.QueueFinding {
 	r.t.Helper()
-	x, err := r.Broker.ExplainQueue(r.t.Context(), broker.Caller{}, queue)
+	x, err := r.diagnoser.ExplainQueue(r.t.Context(), access.Caller{}, queue)
 	require.NoError(r.t, err)
 	for _, f := range x.Findings {
 		if f.Cause == cause {
 			return f
 		}
 	}
-	return broker.QueueFinding{}
+	return diagnosis.QueueFinding{}
 }
 
 func TestM10DisconnectedSource(t *testing.T) {
 	const up, refused, flapping = 0, 1, 2
-	withRelay(t, `{}`, func(t *testing.T, r *replica) {
+	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		var peer atomic.Int32
 		r.consume = func(ctx context.Context, s *Source) error {
 			if peer.Load() != refused {
@@ -40,11 +43,11 @@ func TestM10DisconnectedSource(t *testing.T) {
 			return errors.New("wrong password " + testSecret)
 		}
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {mem: {token: {env: SECRET}}}}`)))
-		other := startReplica(t, r.faults, `{}`)
-		after := func(state int32, d time.Duration) broker.QueueFinding {
+		other := startReplica(t, r.store, `{}`)
+		after := func(state int32, d time.Duration) diagnosis.QueueFinding {
 			peer.Store(state)
 			advance(d)
-			return other.findingOf("in", broker.CauseSourceDisconnected)
+			return other.findingOf("in", api.CauseSourceDisconnected)
 		}
 		for range 2 {
 			require.Zero(t, after(refused, 28*time.Second))
@@ -52,7 +55,7 @@ func TestM10DisconnectedSource(t *testing.T) {
 			require.Zero(t, after(up, time.Minute))
 			require.Equal(t, 1, r.metric("inbox_source_connected", "in"))
 		}
-		past, err := r.Broker.Faults(t.Context(), broker.Caller{})
+		past, err := r.diagnoser.ListFaults(t.Context(), access.Caller{})
 		require.NoError(t, err)
 		require.Empty(t, past, "short outages")
 
@@ -71,60 +74,60 @@ func TestM10DisconnectedSource(t *testing.T) {
 }
 
 func TestM10SkippedDataIsReportedForAnHour(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		r.Relay.config.Load().sources[0].Skipped(t.Context(), "3 events expired")
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {mem: {address: other}}}`)))
 		advance(59 * time.Minute)
-		require.Contains(t, r.findingOf("in", broker.CauseSourceSkippedData).Description, "3 events expired")
+		require.Contains(t, r.findingOf("in", api.CauseSourceSkippedData).Description, "3 events expired")
 		advance(2 * time.Minute)
-		require.Zero(t, r.findingOf("in", broker.CauseSourceSkippedData))
+		require.Zero(t, r.findingOf("in", api.CauseSourceSkippedData))
 	})
 }
 
 func TestM10UnverifiedRequestsAreNotAProblem(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {webhook: true}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `sources: {in: {mem: {webhook: true}}}`, func(t *testing.T, r *testReplica) {
 		s := r.Relay.config.Load().sources[0]
 		for range 2 {
-			require.Zero(t, r.findingOf("in", broker.CauseSourceRejecting))
+			require.Zero(t, r.findingOf("in", api.CauseSourceRejecting))
 			s.ReportUnverified(t.Context(), errors.New("wrong signature"))
 			advance(time.Minute)
 		}
-		f := r.findingOf("in", broker.CauseSourceRejecting)
+		f := r.findingOf("in", api.CauseSourceRejecting)
 		require.Contains(t, f.Description, "wrong signature")
 		require.False(t, f.Problem)
 		_, err := s.Accept(t.Context(), &Event{DeliveryID: "1"})
 		require.NoError(t, err)
-		require.Zero(t, r.findingOf("in", broker.CauseSourceRejecting))
+		require.Zero(t, r.findingOf("in", api.CauseSourceRejecting))
 	})
 }
 
 func TestM10DisabledStage(t *testing.T) {
-	withRelay(t, `{}`, func(t *testing.T, r *replica) {
-		_, err := r.Broker.CreateQueue(t.Context(), broker.Caller{}, broker.QueueSpec{Name: "in", Settings: storage.QueueSettings{CompletedRetention: time.Hour}})
+	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
+		_, err := r.admin.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "in", Settings: storage.QueueSettings{CompletedRetention: time.Hour}})
 		require.NoError(t, err)
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {mem: {}}}`)))
 		advance(time.Minute)
-		require.Contains(t, r.findingOf("in", broker.CauseStageDisabled).Description, "queues update in --completed-retention=7d")
+		require.Contains(t, r.findingOf("in", api.CauseStageDisabled).Description, "queues update in --completed-retention=7d")
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {dedup-window: 1h, mem: {}}}`)))
-		require.Zero(t, r.findingOf("in", broker.CauseStageDisabled))
+		require.Zero(t, r.findingOf("in", api.CauseStageDisabled))
 	})
 }
 
 func TestM10TickWhileNoReplicaRan(t *testing.T) {
 	const config = `schedules: {s: {every: 10m, catch-up: 1m}}`
-	withRelay(t, `{}`, func(t *testing.T, r *replica) {
+	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		runFor := func(config string, d time.Duration) string {
-			next := startReplica(t, r.faults, config)
+			next := startReplica(t, r.store, config)
 			advance(d)
 			next.Stop()
-			return r.findingOf("s", broker.CauseScheduleMissed).Description
+			return r.findingOf("s", api.CauseScheduleMissed).Description
 		}
-		_, err := r.Broker.CreateQueue(t.Context(), broker.Caller{}, broker.QueueSpec{Name: "s"})
+		_, err := r.admin.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "s"})
 		require.NoError(t, err)
 		advance(12 * time.Minute)
 		require.Empty(t, runFor(config, 10*time.Minute), "the schedule is new")
 		require.Empty(t, runFor(config, time.Minute), "the tick at minute 20 was enqueued")
-		purged, err := r.Broker.Purge(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "s", Filter: broker.Filter{States: []storage.State{storage.StatePending}}})
+		purged, err := r.admin.Purge(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "s", Filter: api.Filter{States: []storage.State{storage.StatePending}}})
 		require.NoError(t, err)
 		require.EqualValues(t, 1, purged.Count)
 		require.Empty(t, runFor(config, time.Minute), "its message was purged")

@@ -16,7 +16,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/queuebox/queuebox/internal/retry"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -130,12 +131,12 @@ func (d *destination) run(p phases) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	watcher.Go(func() {
-		defer d.clear(broker.CauseDestinationFailing)
+		defer d.clear(api.CauseDestinationFailing)
 		for retry.Sleep(p.intake, watchInterval) == nil {
 			d.reportFailures(p.intake)
 		}
 	})
-	runWorker(&d.stage, p, d, d.concurrency, d.relay.Broker.ClaimsLost("outbox"))
+	runWorker(&d.stage, p, d, d.concurrency, d.relay.telemetry.ClaimsLost("outbox"))
 }
 
 func (d *destination) describe(s *StageStatus) {
@@ -241,7 +242,7 @@ func (d *destination) send(ctx context.Context, delivery *Delivery) *SendError {
 // pause pauses the destination's queue and reports whether it succeeded. It is called when a
 // response shows that the peer is permanently gone.
 func (d *destination) pause(ctx context.Context) bool {
-	if _, err := d.relay.Broker.SetPaused(ctx, d.caller(), d.queue, true); err != nil {
+	if _, err := d.relay.admin.SetPaused(ctx, d.caller(), d.queue, true); err != nil {
 		d.failed(ctx, "cannot pause the queue", err)
 		return false
 	}

@@ -15,7 +15,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/test/testutil/faults"
@@ -25,7 +29,7 @@ import (
 const slowOut = `destinations: {out: {mem: {}, timeout: 1h, concurrency: 2}}`
 
 func TestOB1K1CompletesAfterASendThatOutlastsTheLease(t *testing.T) {
-	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		acknowledge := make(chan error, 1)
 		r.onSend(func(ctx context.Context, _ *Delivery) error {
 			defer context.AfterFunc(ctx, func() { acknowledge <- ctx.Err() })()
@@ -34,9 +38,9 @@ func TestOB1K1CompletesAfterASendThatOutlastsTheLease(t *testing.T) {
 		r.add("out", withPayloads("\xff not JSON")...)
 		advance(95 * time.Second)
 		require.Equal(t, storage.StateProcessing, r.only("out").State)
-		require.Equal(t, 9, r.faults.Calls(faults.Renew))
+		require.Equal(t, 9, r.store.Calls(faults.Renew))
 
-		r.faults.Inject(faults.Settle, faults.Fault{DropResponse: true, Times: 1})
+		r.store.Inject(faults.Settle, faults.Fault{DropResponse: true, Times: 1})
 		acknowledge <- nil
 		advance(time.Minute)
 		require.Equal(t, storage.StateCompleted, r.only("out").State)
@@ -48,22 +52,22 @@ func TestOB1K1CompletesAfterASendThatOutlastsTheLease(t *testing.T) {
 }
 
 func TestK2KeepsTheClaimUntilItsLeaseEnds(t *testing.T) {
-	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(hang)
 		r.add("out", withPayloads("a")...)
-		r.faults.Inject(faults.Renew, faults.Fault{Refuse: true})
+		r.store.Inject(faults.Renew, faults.Fault{Refuse: true})
 		advance(25 * time.Second)
-		r.faults.Clear()
+		r.store.Clear()
 		advance(10 * time.Second)
 		require.Zero(t, r.metric("outbox_publish_duration_seconds", "out"), "the send continues")
 
-		r.faults.Inject(faults.Any, faults.Fault{Refuse: true})
+		r.store.Inject(faults.Any, faults.Fault{Refuse: true})
 		advance(31 * time.Second)
 		require.Equal(t, 1, r.metric("claims_lost_total", "outbox"))
-		require.Zero(t, r.faults.Calls(faults.Settle))
+		require.Zero(t, r.store.Calls(faults.Settle))
 
 		r.onSend(nil)
-		r.faults.Clear(faults.Any)
+		r.store.Clear(faults.Any)
 		advance(time.Minute)
 		require.Equal(t, []string{"a", "a"}, r.bodies())
 		require.Equal(t, storage.StateCompleted, r.only("out").State)
@@ -72,7 +76,7 @@ func TestK2KeepsTheClaimUntilItsLeaseEnds(t *testing.T) {
 }
 
 func TestK3RevocationInterruptsTheSend(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, timeout: 1h, queue-settings: {max-attempts: 1}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, timeout: 1h, queue-settings: {max-attempts: 1}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, _ *Delivery) error {
 			<-ctx.Done()
 			return nil // the acknowledgement arrives too late
@@ -81,17 +85,17 @@ func TestK3RevocationInterruptsTheSend(t *testing.T) {
 		r.revoke("out")
 		advance(11 * time.Second)
 		require.Equal(t, 1, r.metric("claims_lost_total", "outbox"))
-		require.Zero(t, r.faults.Calls(faults.Settle))
+		require.Zero(t, r.store.Calls(faults.Settle))
 		require.Contains(t, r.logged(), `level=ERROR msg="claim lost after the message was sent`)
 	})
 }
 
 func TestK8WaitsForThePreviousSendOfAMessage(t *testing.T) {
-	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		finish := make(chan error)
 		r.onSend(func(context.Context, *Delivery) error { return <-finish })
-		r.faults.Inject(faults.Renew, faults.Fault{Refuse: true})
-		r.faults.Inject(faults.Sweep, faults.Fault{Refuse: true}) // leave the expired lease to a claim
+		r.store.Inject(faults.Renew, faults.Fault{Refuse: true})
+		r.store.Inject(faults.Sweep, faults.Fault{Refuse: true}) // leave the expired lease to a claim
 		r.add("out", withPayloads("a")...)
 		advance(40 * time.Second)
 		attempt, sends := r.only("out").Attempt, len(r.bodies())
@@ -106,10 +110,10 @@ func TestK8WaitsForThePreviousSendOfAMessage(t *testing.T) {
 }
 
 func TestCancellationInterruptsTheSend(t *testing.T) {
-	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(hang)
 		r.add("out", withPayloads("a")...)
-		_, err := r.Broker.Cancel(t.Context(), broker.Caller{}, broker.Target{Queue: "out", MessageID: wireid.Message(r.only("out").Ref)})
+		_, err := r.broker.Cancel(t.Context(), access.Caller{}, api.Target{Queue: "out", MessageID: wireid.Message(r.only("out").Ref)})
 		require.NoError(t, err)
 		advance(11 * time.Second)
 		require.Equal(t, storage.StateCancelled, r.only("out").State)
@@ -118,7 +122,7 @@ func TestCancellationInterruptsTheSend(t *testing.T) {
 }
 
 func TestRL5K7StopFinishesOrReleasesTheClaims(t *testing.T) {
-	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, d *Delivery) error {
 			if string(d.Body) == "hangs" {
 				return hang(ctx, d)
@@ -141,10 +145,10 @@ func TestRL5K7StopFinishesOrReleasesTheClaims(t *testing.T) {
 }
 
 func TestRL5StopReturnsWithoutADatabase(t *testing.T) {
-	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(hang)
 		r.add("out", withPayloads("a")...)
-		r.faults.Inject(faults.Any, faults.Fault{Refuse: true})
+		r.store.Inject(faults.Any, faults.Fault{Refuse: true})
 		began := time.Now()
 		r.Stop()
 		require.Equal(t, r.StopTimeout, time.Since(began))
@@ -155,9 +159,9 @@ func TestOB2OB3Headers(t *testing.T) {
 	const config = `destinations: {out: {mem: {}, headers: {X-Tenant: ours}, send-attributes: [color, absent], format: cloudevents, queue-settings: {max-attempts: 2}}}`
 	ids := map[string]bool{}
 	for range 2 { // two new databases with the same clock
-		withRelay(t, config, func(t *testing.T, r *replica) {
+		withRelay(t, config, func(t *testing.T, r *testReplica) {
 			r.onSend(failWith(&SendError{Err: errors.New("refused")}))
-			r.add("out", broker.NewMessage{OrderingKey: "k", IdempotencyKey: "once", Attributes: map[string]string{
+			r.add("out", storage.NewMessage{OrderingKey: "k", IdempotencyKey: "once", Attributes: map[string]string{
 				"topic": "order.paid", "correlation_id": "c", "color": "red",
 				"x-tenant": "x", "X_Tenant": "x", "x_message_id": "x", "Authorization": "x", "Host": "x", "webhook-signature": "x",
 				"Transfer-Encoding": "x", "X-Source": "x", "CE-id": "x", "Nats-Msg-Id": "x",
@@ -166,8 +170,8 @@ func TestOB2OB3Headers(t *testing.T) {
 			position := r.only("out").Ref.Position
 			advance(time.Minute)
 			r.onSend(nil)
-			_, err := r.Broker.Redrive(t.Context(), broker.Caller{}, broker.RedriveRequest{BulkRequest: broker.BulkRequest{
-				Queue: "out", Filter: broker.Filter{States: []storage.State{storage.StateDead}},
+			_, err := r.admin.Redrive(t.Context(), access.Caller{}, admin.RedriveRequest{BulkRequest: admin.BulkRequest{
+				Queue: "out", Filter: api.Filter{States: []storage.State{storage.StateDead}},
 			}})
 			require.NoError(t, err)
 			advance(time.Minute)
@@ -189,14 +193,14 @@ func TestOB2OB3Headers(t *testing.T) {
 }
 
 func TestRL2OB3UnsendableMessagesAreDeadLettered(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, send-attributes: [a], transform: '{"n": body.n}'}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, send-attributes: [a], transform: '{"n": body.n}'}}`, func(t *testing.T, r *testReplica) {
 		valid := []byte(`{"n": 1, "other": 2}`)
 		r.add("out",
-			broker.NewMessage{Payload: []byte("{}")},
-			broker.NewMessage{Payload: valid, Attributes: map[string]string{"a": "b\r\nHost: c"}},
-			broker.NewMessage{Payload: valid, Attributes: map[string]string{"a": "\x7f"}},
-			broker.NewMessage{Payload: valid, OrderingKey: "a\nb"},
-			broker.NewMessage{Payload: valid, ContentType: "text/plain"})
+			storage.NewMessage{Payload: []byte("{}")},
+			storage.NewMessage{Payload: valid, Attributes: map[string]string{"a": "b\r\nHost: c"}},
+			storage.NewMessage{Payload: valid, Attributes: map[string]string{"a": "\x7f"}},
+			storage.NewMessage{Payload: valid, OrderingKey: "a\nb"},
+			storage.NewMessage{Payload: valid, ContentType: "text/plain"})
 		advance(reportLag)
 		for i, code := range []string{CodeExpressionFailed, CodeInvalidHeader, CodeInvalidHeader, CodeInvalidHeader, ""} {
 			require.Equal(t, code, r.messages("out")[i].ReasonCode, i)
@@ -210,7 +214,7 @@ func TestRL2OB3UnsendableMessagesAreDeadLettered(t *testing.T) {
 }
 
 func TestOB4RetriesKeepTheOrderOfAKey(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, timeout: 5s}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, timeout: 5s}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, d *Delivery) error {
 			if d.Headers["X-Attempt"] == "1" {
 				return hang(ctx, d)
@@ -243,7 +247,7 @@ func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
 		"long Retry-After":  {failure: SendError{RetryAfter: 48 * time.Hour}, status: "released", hold: time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRelay(t, `destinations: {out: {mem: {token: {env: SECRET}}}}`, func(t *testing.T, r *replica) {
+			withRelay(t, `destinations: {out: {mem: {token: {env: SECRET}}}}`, func(t *testing.T, r *testReplica) {
 				r.onSend(func(_ context.Context, d *Delivery) error {
 					d.StatusCode, tt.failure.Err = 422, refused
 					return fmt.Errorf("wrapped: %w", &tt.failure)
@@ -255,7 +259,7 @@ func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
 				require.Equal(t, tt.failure.DeadCode, m.ReasonCode)
 				require.Equal(t, tt.paused, r.settings("out").Paused)
 				require.EqualValues(t, 80, m.MaxAttempts)
-				status, err := r.Status(t.Context(), broker.Caller{})
+				status, err := r.Status(t.Context(), access.Caller{})
 				require.NoError(t, err)
 				require.Equal(t, "send failed: refused token (secret)\uFFFD", status[0].LastError)
 				require.NotContains(t, r.logged()+m.LastError, testSecret)
@@ -284,7 +288,7 @@ func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
 }
 
 func TestOB6OutageUsesFewAttempts(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		var down atomic.Bool
 		down.Store(true)
 		r.onSend(func(context.Context, *Delivery) error {
@@ -293,7 +297,7 @@ func TestOB6OutageUsesFewAttempts(t *testing.T) {
 			}
 			return nil
 		})
-		r.add("out", make([]broker.NewMessage, 10_000)...)
+		r.add("out", make([]storage.NewMessage, 10_000)...)
 		advance(time.Minute)
 		require.Less(t, len(r.bodies()), 50)
 		require.InDelta(t, 5+5+20, r.metric("outbox_messages_total", "out", "retried"), 1, "probes follow after 1, 2, 4, 8 and 16 seconds, and early ones every 3")
@@ -309,38 +313,38 @@ func TestOB6OutageUsesFewAttempts(t *testing.T) {
 }
 
 func TestM6ExplainQueueReportsAnOutage(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}}, other: {mem: {}}}`, func(t *testing.T, r *replica) {
-		explain := func(queue string) []broker.QueueFinding {
-			x, err := r.Broker.ExplainQueue(t.Context(), broker.Caller{}, queue)
+	withRelay(t, `destinations: {out: {mem: {}}, other: {mem: {}}}`, func(t *testing.T, r *testReplica) {
+		explain := func(queue string) []diagnosis.QueueFinding {
+			x, err := r.diagnoser.ExplainQueue(t.Context(), access.Caller{}, queue)
 			require.NoError(t, err)
 			return x.Findings
 		}
 		r.onSend(failWith(errors.New("connection refused")))
-		r.add("out", make([]broker.NewMessage, 50)...)
+		r.add("out", make([]storage.NewMessage, 50)...)
 		advance(20 * time.Second)
 		findings := explain("out")
 		require.Len(t, findings, 1, "the backlog is not blamed on the workers")
-		require.Equal(t, broker.CauseDestinationFailing, findings[0].Cause)
+		require.Equal(t, api.CauseDestinationFailing, findings[0].Cause)
 		require.True(t, findings[0].Problem)
 		require.Contains(t, findings[0].Description, "connection refused")
-		require.Equal(t, broker.CauseEmpty, explain("other")[0].Cause)
+		require.Equal(t, api.CauseEmpty, explain("other")[0].Cause)
 
 		r.onSend(failWith(nil))
 		advance(time.Minute)
-		require.Equal(t, broker.CauseEmpty, explain("out")[0].Cause)
+		require.Equal(t, api.CauseEmpty, explain("out")[0].Cause)
 	})
 }
 
 // The peer answers every other message, so the circuit must not keep them waiting.
 func TestOB6OneFailingMessageDoesNotHoldTheCircuitOpen(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {retry-min: 1s, retry-max: 1s}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {retry-min: 1s, retry-max: 1s}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(func(_ context.Context, d *Delivery) error {
 			if string(d.Body) == "fails" {
 				return errors.New("bad gateway")
 			}
 			return nil
 		})
-		r.add("out", broker.NewMessage{Payload: []byte("fails"), Priority: 1})
+		r.add("out", storage.NewMessage{Payload: []byte("fails"), Priority: 1})
 		advance(20 * time.Second)
 		require.Equal(t, 1, r.metric("outbox_circuit_open", "out"))
 		for i := range 10 {
@@ -352,7 +356,7 @@ func TestOB6OneFailingMessageDoesNotHoldTheCircuitOpen(t *testing.T) {
 }
 
 func TestPanicInASenderRetriesTheMessage(t *testing.T) {
-	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(func(context.Context, *Delivery) error { panic("bug") })
 		r.add("out", withPayloads("a")...)
 		require.Contains(t, r.only("out").LastError, "internal error")
@@ -363,7 +367,7 @@ func TestPanicInASenderRetriesTheMessage(t *testing.T) {
 }
 
 func TestUnrelatedWarningsDoNotShareARateLimit(t *testing.T) {
-	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		fail := make(chan struct{})
 		r.onSend(func(context.Context, *Delivery) error {
 			<-fail
@@ -385,7 +389,7 @@ func TestIdleStagesDoNotUseUpTheWaiters(t *testing.T) {
 		store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db"), ClockExpr: "fake_now()"})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.Close()) })
-		r := startReplica(t, store, `destinations: {a: {mem: {}}, b: {mem: {}}, c: {mem: {}}}`, func(c *broker.Config) { c.MaxWaiters = 2 })
+		r := startReplica(t, store, `destinations: {a: {mem: {}}, b: {mem: {}}, c: {mem: {}}}`, func(c *options.Options) { c.MaxWaiters = 2 })
 		for _, queue := range []string{"a", "b", "c"} {
 			r.add(queue, withPayloads(queue)...)
 		}

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/compression"
 	"github.com/queuebox/queuebox/server/relay/expr"
 )
@@ -142,7 +142,7 @@ func split(e *Event) ([]Event, bool) {
 	}
 	var items []json.RawMessage
 	data, _ := (&expr.Input{Raw: e.Body, Attributes: e.Headers}).Decoded()
-	if json.Unmarshal(data, &items) != nil || items == nil || len(items) > broker.MaxBatchItems {
+	if json.Unmarshal(data, &items) != nil || items == nil || len(items) > api.MaxBatchItems {
 		return nil, false
 	}
 	events := make([]Event, len(items))

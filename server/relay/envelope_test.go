@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
@@ -25,7 +25,7 @@ func gzipped(text string) []byte {
 }
 
 // receive passes events to the only source, and returns what the destinations send as a result.
-func (r *replica) receive(events ...Event) []*Delivery {
+func (r *testReplica) receive(events ...Event) []*Delivery {
 	r.t.Helper()
 	before := len(r.deliveries())
 	require.NoError(r.t, r.config.Load().sources[0].Store(r.t.Context(), events))
@@ -45,7 +45,7 @@ func TestRL9EncodingStaysWithThePayloadUntilATransform(t *testing.T) {
 	const transform = `transform: body.a, on-error: original`
 	readable, unreadable := gzipped(`{"a": 1.0}`), gzipped(`{}`)
 	for _, config := range []string{pipeline(transform, "", ""), pipeline("", transform, ""), pipeline("", "", transform)} {
-		withRelay(t, config, func(t *testing.T, r *replica) {
+		withRelay(t, config, func(t *testing.T, r *testReplica) {
 			headers := map[string]string{"content-encoding": "gzip"}
 			got := r.receive(Event{Body: readable, Headers: headers})[0]
 			require.Equal(t, []string{"1.0", "application/json", ""}, []string{string(got.Body), got.ContentType, got.ContentEncoding})
@@ -57,7 +57,7 @@ func TestRL9EncodingStaysWithThePayloadUntilATransform(t *testing.T) {
 
 func TestRL9KeysAndTombstonesPassEveryStage(t *testing.T) {
 	const transform = `transform: body.a`
-	withRelay(t, pipeline(transform+`, filter: body == null`, transform, transform), func(t *testing.T, r *replica) {
+	withRelay(t, pipeline(transform+`, filter: body == null`, transform, transform), func(t *testing.T, r *testReplica) {
 		for _, e := range []Event{{}, {EmptyKey: true}, {Key: "k"}, {Key: "\x00\xff"}, {Key: "a\nb"}, {Key: strings.Repeat("k", 5000)}} {
 			e.Tombstone = true
 			got := r.receive(e)[0]
@@ -69,19 +69,19 @@ func TestRL9KeysAndTombstonesPassEveryStage(t *testing.T) {
 		require.Equal(t, map[string]string{"kafka-key-base64": "AP8=", "kafka-tombstone": "true"}, r.messages("out")[3].Attributes)
 	})
 	for option, want := range map[string]string{`key`: "\xff", `'"other"'`: "other", `'""'`: "\xff"} {
-		withRelay(t, pipeline("ordering-key: "+option, "", ""), func(t *testing.T, r *replica) {
+		withRelay(t, pipeline("ordering-key: "+option, "", ""), func(t *testing.T, r *testReplica) {
 			require.Equal(t, want, r.receive(Event{Key: "\xff"})[0].Key)
 		})
 	}
 }
 
 func TestRL9AProducerSetsTheEnvelopeWithAttributes(t *testing.T) {
-	withRelay(t, pipeline("", "", ""), func(t *testing.T, r *replica) {
+	withRelay(t, pipeline("", "", ""), func(t *testing.T, r *testReplica) {
 		r.add("out",
-			broker.NewMessage{Attributes: map[string]string{"kafka-tombstone": "true", "kafka-key-base64": "/w=="}},
-			broker.NewMessage{Attributes: map[string]string{"kafka-tombstone": "true"}, Payload: []byte("value")},
-			broker.NewMessage{Attributes: map[string]string{"kafka-key-base64": "?"}},
-			broker.NewMessage{Attributes: map[string]string{"content-encoding": "gzip\r\nHost: a"}})
+			storage.NewMessage{Attributes: map[string]string{"kafka-tombstone": "true", "kafka-key-base64": "/w=="}},
+			storage.NewMessage{Attributes: map[string]string{"kafka-tombstone": "true"}, Payload: []byte("value")},
+			storage.NewMessage{Attributes: map[string]string{"kafka-key-base64": "?"}},
+			storage.NewMessage{Attributes: map[string]string{"content-encoding": "gzip\r\nHost: a"}})
 		for i, code := range []string{"", CodeInvalidMessage, CodeInvalidMessage, CodeInvalidHeader} {
 			require.Equal(t, code, r.messages("out")[i].ReasonCode, i)
 		}
@@ -96,7 +96,7 @@ func TestRL9AProducerSetsTheEnvelopeWithAttributes(t *testing.T) {
 }
 
 func TestRL9BinaryAndRepeatedHeadersAreKept(t *testing.T) {
-	withRelay(t, pipeline("keep-headers: [latin, binary, list]", "", "send-attributes: [latin, binary, list]"), func(t *testing.T, r *replica) {
+	withRelay(t, pipeline("keep-headers: [latin, binary, list]", "", "send-attributes: [latin, binary, list]"), func(t *testing.T, r *testReplica) {
 		headers := map[string]string{"latin": "\xe9", "binary": "\x00\x01"}
 		for _, value := range []string{"a", "b"} {
 			AddHeader(headers, "List", value)
@@ -129,7 +129,7 @@ func TestRL10BothModesAreTheSameEvent(t *testing.T) {
 	}
 	for _, format := range []string{"raw", "cloudevents"} {
 		for i, e := range modes {
-			withRelay(t, pipeline("", `topic: order.paid, when: 'attributes["ce-count"] == "3"'`, "format: "+format), func(t *testing.T, r *replica) {
+			withRelay(t, pipeline("", `topic: order.paid, when: 'attributes["ce-count"] == "3"'`, "format: "+format), func(t *testing.T, r *testReplica) {
 				got := r.receive(e)[0]
 				require.Equal(t, e.Body, got.Body)
 				require.Equal(t, e.ContentType, got.ContentType)
@@ -146,7 +146,7 @@ func TestRL10ATransformKeepsTheEventsIdentity(t *testing.T) {
 		"body":      {Body: []byte(structuredEvent), ContentType: StructuredType, Headers: map[string]string{}},
 		"body.data": {Body: []byte(`{"total":10.00}`), ContentType: "application/json", Headers: binaryEventHeaders()},
 	} {
-		withRelay(t, pipeline("", "transform: "+transform, "format: cloudevents"), func(t *testing.T, r *replica) {
+		withRelay(t, pipeline("", "transform: "+transform, "format: cloudevents"), func(t *testing.T, r *testReplica) {
 			got := r.receive(Event{Body: []byte(structuredEvent), ContentType: StructuredType})[0]
 			require.Equal(t, want, Event{Body: got.Body, ContentType: got.ContentType, Headers: eventHeaders(got)})
 		})
@@ -159,7 +159,7 @@ func TestRL10ABatchIsSplitIntoItsEvents(t *testing.T) {
 		Body: gzipped("[" + structuredEvent + ", " + second + "]"), ContentType: batchType,
 		Headers: map[string]string{"content-encoding": "gzip"}, DeliveryID: "one for all",
 	}
-	withRelay(t, pipeline("", "topic: order.paid", ""), func(t *testing.T, r *replica) {
+	withRelay(t, pipeline("", "topic: order.paid", ""), func(t *testing.T, r *testReplica) {
 		for _, want := range []Status{StatusStored, StatusDuplicate} {
 			status, err := r.config.Load().sources[0].Accept(t.Context(), &batch)
 			require.NoError(t, err)
@@ -174,9 +174,9 @@ func TestRL10ABatchIsSplitIntoItsEvents(t *testing.T) {
 }
 
 func TestRL9StoreHoldsFewDecompressedEventsAtATime(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {}, transform: body.a, on-error: original}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `sources: {in: {mem: {}, transform: body.a, on-error: original}}`, func(t *testing.T, r *testReplica) {
 		large := Event{Body: gzipped(`{"a": "` + strings.Repeat("x", maxBatchBytes) + `"}`), Headers: map[string]string{"content-encoding": "gzip"}}
-		r.faults.Inject(faults.Enqueue, faults.Fault{Hang: true})
+		r.store.Inject(faults.Enqueue, faults.Fault{Hang: true})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		source := r.source("in")
@@ -187,8 +187,8 @@ func TestRL9StoreHoldsFewDecompressedEventsAtATime(t *testing.T) {
 }
 
 func TestRL9WebhooksDecompressFewCloudEventsAtATime(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {webhook: true}, transform: body.absent, on-error: original}}`, func(t *testing.T, r *replica) {
-		r.faults.Inject(faults.Enqueue, faults.Fault{Hang: true})
+	withRelay(t, `sources: {in: {mem: {webhook: true}, transform: body.absent, on-error: original}}`, func(t *testing.T, r *testReplica) {
+		r.store.Inject(faults.Enqueue, faults.Fault{Hang: true})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		source, zipped := r.source("in"), map[string]string{"content-encoding": "gzip"}

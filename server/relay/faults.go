@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 )
 
 // subject identifies the stage in its faults.
@@ -12,22 +13,22 @@ func (s *stage) subject() string { return string(s.kind) + " " + s.name }
 
 // raise reports a fault of the stage, by default for the stage's queue. The description must name
 // the stage, and may quote only errors that have passed through errorText.
-func (s *stage) raise(f broker.Fault) {
+func (s *stage) raise(f fault.Fault) {
 	s.faultMu.RLock()
 	defer s.faultMu.RUnlock()
 	f.Subject = s.subject()
 	f.Queue = cmp.Or(f.Queue, s.queue)
 	if !s.replaced {
-		s.relay.Broker.RaiseFault(f)
+		s.relay.faults.Raise(f)
 	}
 }
 
 // clear ends the stage's fault with the given cause, if there is one.
-func (s *stage) clear(cause broker.QueueCause) {
+func (s *stage) clear(cause api.QueueCause) {
 	s.faultMu.RLock()
 	defer s.faultMu.RUnlock()
 	if !s.replaced {
-		s.relay.Broker.ClearFault(cause, s.subject())
+		s.relay.faults.Clear(cause, s.subject())
 	}
 }
 
@@ -40,9 +41,9 @@ func (r *Relay) dropFaults(c *Config) {
 			continue
 		}
 		s.faultMu.Lock()
-		for cause := range broker.CauseDiagnosisIncomplete {
-			if !s.replaced && cause != broker.CauseSourceSkippedData {
-				r.Broker.ClearFault(cause, s.subject())
+		for cause := range api.CauseDiagnosisIncomplete {
+			if !s.replaced && cause != api.CauseSourceSkippedData {
+				r.faults.Clear(cause, s.subject())
 			}
 		}
 		s.replaced = true

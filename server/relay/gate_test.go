@@ -14,7 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -24,11 +25,11 @@ const (
 )
 
 // forTenant returns n messages whose payload and topic are the tenant's name.
-func forTenant(tenant string, n int) []broker.NewMessage {
-	return slices.Repeat([]broker.NewMessage{{Payload: []byte(tenant), Attributes: map[string]string{"topic": tenant}}}, n)
+func forTenant(tenant string, n int) []storage.NewMessage {
+	return slices.Repeat([]storage.NewMessage{{Payload: []byte(tenant), Attributes: map[string]string{"topic": tenant}}}, n)
 }
 
-func inOneGroup(ms []broker.NewMessage) []broker.NewMessage {
+func inOneGroup(ms []storage.NewMessage) []storage.NewMessage {
 	for i := range ms {
 		ms[i].GroupKey = "g"
 	}
@@ -53,19 +54,19 @@ func throttle(d time.Duration) func(context.Context, *Delivery) error {
 	return failWith(&SendError{Err: errors.New("HTTP 429"), Outage: true, RetryAfter: d})
 }
 
-func (r *replica) outcomes(status string) int {
+func (r *testReplica) outcomes(status string) int {
 	return r.metric("outbox_messages_total", "out", status)
 }
 
 func TestOB13HealthyMessagesPassFailingOnes(t *testing.T) {
-	var tenants []broker.NewMessage
+	var tenants []storage.NewMessage
 	for i := range 8 {
 		tenants = append(tenants, forTenant(fmt.Sprint("bad", i), 5)...)
 	}
 	gone := failWith(&SendError{Err: errors.New("HTTP 410"), Unroutable: true, Gone: true})
 	for name, tt := range map[string]struct {
 		config string
-		bad    []broker.NewMessage
+		bad    []storage.NewMessage
 		fail   func(context.Context, *Delivery) error
 	}{
 		"address is overloaded":  {perTenantOut, forTenant("bad", 40), gatewayTimeout},
@@ -80,7 +81,7 @@ func TestOB13HealthyMessagesPassFailingOnes(t *testing.T) {
 		"messages fail":          {fixedOut, forTenant("bad", 40), gatewayTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRelay(t, tt.config, func(t *testing.T, r *replica) {
+			withRelay(t, tt.config, func(t *testing.T, r *testReplica) {
 				r.onSend(failBad(tt.fail))
 				r.add("out", slices.Concat(tt.bad, forTenant("good", 1))...)
 				for round, pause := range []time.Duration{0, 30 * time.Second} {
@@ -98,7 +99,7 @@ func TestOB13HealthyMessagesPassFailingOnes(t *testing.T) {
 }
 
 func TestOB13NewMessagePassesFailingOnesWithItsAddress(t *testing.T) {
-	withRelay(t, perTenantOut, func(t *testing.T, r *replica) {
+	withRelay(t, perTenantOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(gatewayTimeout))
 		r.add("out", forTenant("bad", 40)...)
 		advance(time.Minute)
@@ -111,7 +112,7 @@ func TestOB13NewMessagePassesFailingOnesWithItsAddress(t *testing.T) {
 }
 
 func TestOB13SuspendedBacklogKeepsItsAttemptsAndOrderAndIsRarelyRead(t *testing.T) {
-	withRelay(t, perTenantOut, func(t *testing.T, r *replica) {
+	withRelay(t, perTenantOut, func(t *testing.T, r *testReplica) {
 		const backlog, keyed = 100, 5
 		r.onSend(failBad(gatewayTimeout))
 		ms := forTenant("bad", backlog)
@@ -136,7 +137,7 @@ func TestOB13SuspendedBacklogKeepsItsAttemptsAndOrderAndIsRarelyRead(t *testing.
 }
 
 func TestOB13AddressThatStartsToHangLeavesRoom(t *testing.T) {
-	withRelay(t, perTenantOut, func(t *testing.T, r *replica) {
+	withRelay(t, perTenantOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(failWith(nil)))
 		r.add("out", forTenant("bad", 100)...)
 		advance(time.Second)
@@ -153,7 +154,7 @@ func TestOB13AddressThatStartsToHangLeavesRoom(t *testing.T) {
 }
 
 func TestOB13HangingAddressHoldsOneSlotUnderLoad(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {address: "{{ topic }}"}, concurrency: 4}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {address: "{{ topic }}"}, concurrency: 4}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(hang))
 		r.add("out", slices.Repeat(slices.Concat(forTenant("bad", 1), forTenant("good", 15)), 6)...)
 		advance(800 * time.Millisecond) // less than a full lane waits on an idle destination
@@ -164,7 +165,7 @@ func TestOB13HangingAddressHoldsOneSlotUnderLoad(t *testing.T) {
 
 func TestOB6OutageOfManyAddressesUsesFewAttempts(t *testing.T) {
 	for _, addresses := range []int{3, 1 << 20} {
-		withRelay(t, perTenantOut, func(t *testing.T, r *replica) {
+		withRelay(t, perTenantOut, func(t *testing.T, r *testReplica) {
 			r.onSend(failBad(gatewayTimeout))
 			for n := range 200 { // a minute of steady traffic
 				r.add("out", forTenant("bad"+strconv.Itoa(n%addresses), 1)...)
@@ -180,9 +181,9 @@ func TestOB6OutageOfManyAddressesUsesFewAttempts(t *testing.T) {
 }
 
 func TestOB6OutageAfterTheNewestMessageSucceededStopsTheBacklog(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, concurrency: 2}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, concurrency: 2}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(gatewayTimeout))
-		r.add("out", append(forTenant("bad", 200), broker.NewMessage{Priority: 1})...)
+		r.add("out", append(forTenant("bad", 200), storage.NewMessage{Priority: 1})...)
 		advance(2 * time.Second)
 		require.Equal(t, 1, r.outcomes("sent"))
 		require.Less(t, len(r.bodies()), 50)
@@ -190,7 +191,7 @@ func TestOB6OutageAfterTheNewestMessageSucceededStopsTheBacklog(t *testing.T) {
 }
 
 func TestOB5ThrottlingNeitherShortensALifeNorLastsForever(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {max-attempts: 2}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {max-attempts: 2}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(throttle(time.Second))
 		r.add("out", withPayloads("a")...)
 		advance(40 * time.Second)
@@ -224,7 +225,7 @@ func TestOB14UnroutableMessages(t *testing.T) {
 		"fixed, dead":   {"mem: {}, unroutable: dead-letter", false, "dead", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRelay(t, "destinations: {out: {"+tt.options+"}}", func(t *testing.T, r *replica) {
+			withRelay(t, "destinations: {out: {"+tt.options+"}}", func(t *testing.T, r *testReplica) {
 				r.onSend(failBad(failWith(&SendError{Err: errors.New("no route"), Unroutable: true, Uncertain: tt.uncertain})))
 				ms := slices.Concat(forTenant("bad", 1), forTenant("good", 1))
 				ms[0].OrderingKey, ms[1].OrderingKey = "k", "k"
@@ -242,12 +243,12 @@ func TestOB14UnroutableMessages(t *testing.T) {
 	require.ErrorContains(t, err, "destinations.out.unroutable:")
 }
 
-func (r *replica) destinationFault() string {
+func (r *testReplica) destinationFault() string {
 	r.t.Helper()
-	x, err := r.Broker.ExplainQueue(r.t.Context(), broker.Caller{}, "out")
+	x, err := r.diagnoser.ExplainQueue(r.t.Context(), access.Caller{}, "out")
 	require.NoError(r.t, err)
 	for _, f := range x.Findings {
-		if f.Cause == broker.CauseDestinationFailing {
+		if f.Cause == api.CauseDestinationFailing {
 			return f.Description
 		}
 	}
@@ -267,7 +268,7 @@ func TestOB13LastingFailuresAreReported(t *testing.T) {
 		"address suspended": {perTenantOut, gatewayTimeout, `for 1 of its addresses.*HTTP 504`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRelay(t, tt.config, func(t *testing.T, r *replica) {
+			withRelay(t, tt.config, func(t *testing.T, r *testReplica) {
 				r.onSend(failBad(tt.fail))
 				r.add("out", forTenant("bad-secret", 3)...)
 				advance(10 * time.Second)
@@ -288,12 +289,12 @@ func TestOB13LastingFailuresAreReported(t *testing.T) {
 }
 
 func TestOB13FaultEndsWithItsMessages(t *testing.T) {
-	withRelay(t, fixedOut, func(t *testing.T, r *replica) {
+	withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failWith(&SendError{Err: errors.New("HTTP 401")}))
 		r.add("out", withPayloads("a")...)
 		advance(4 * time.Minute)
 		require.NotEmpty(t, r.destinationFault(), "the fault outlasts the backoff")
-		_, err := r.Broker.Cancel(t.Context(), broker.Caller{}, broker.Target{Queue: "out", MessageID: wireid.Message(r.only("out").Ref)})
+		_, err := r.broker.Cancel(t.Context(), access.Caller{}, api.Target{Queue: "out", MessageID: wireid.Message(r.only("out").Ref)})
 		require.NoError(t, err)
 		advance(40 * time.Second)
 		require.Empty(t, r.destinationFault())
@@ -301,7 +302,7 @@ func TestOB13FaultEndsWithItsMessages(t *testing.T) {
 }
 
 func TestOB6HealthyMessagesPassAStreamOfFailingOnes(t *testing.T) {
-	withRelay(t, fixedOut, func(t *testing.T, r *replica) {
+	withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(gatewayTimeout))
 		for n := range 12 {
 			r.add("out", slices.Concat(forTenant("good", 1), forTenant("bad", 2))...)
@@ -312,7 +313,7 @@ func TestOB6HealthyMessagesPassAStreamOfFailingOnes(t *testing.T) {
 }
 
 func TestOB13MessagesThatHungLeaveRoom(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, concurrency: 4, timeout: 5s}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, concurrency: 4, timeout: 5s}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(hang))
 		r.add("out", forTenant("bad", 4)...)
 		advance(5 * time.Second)
@@ -325,7 +326,7 @@ func TestOB13MessagesThatHungLeaveRoom(t *testing.T) {
 }
 
 func TestOB13AddressesThatFailAgainDoNotStopTheOthers(t *testing.T) {
-	withRelay(t, perTenantOut, func(t *testing.T, r *replica) {
+	withRelay(t, perTenantOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(gatewayTimeout))
 		for range 4 {
 			r.add("out", slices.Concat(forTenant("bad1", 1), forTenant("bad2", 1))...)

@@ -18,7 +18,11 @@ import (
 	driversqlite "modernc.org/sqlite"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/replica"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/server/relay/expr"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
@@ -176,18 +180,18 @@ func advance(d time.Duration) {
 	synctest.Wait()
 }
 
-// replica is a broker with a running relay.
-type replica struct {
+// testReplica is a broker with a running relay.
+type testReplica struct {
 	*Relay
 	*memPeer
 
 	t        *testing.T
-	faults   *faults.Store
+	store    *faults.Store
 	registry *prometheus.Registry
 }
 
 // withRelay runs test with a new SQLite database and a fake clock.
-func withRelay(t *testing.T, config string, test func(t *testing.T, r *replica)) {
+func withRelay(t *testing.T, config string, test func(t *testing.T, r *testReplica)) {
 	t.Helper()
 	require.NoError(t, errFakeNow)
 	synctest.Test(t, func(t *testing.T) {
@@ -198,18 +202,18 @@ func withRelay(t *testing.T, config string, test func(t *testing.T, r *replica))
 	})
 }
 
-func startReplica(t *testing.T, store storage.Store, config string, configure ...func(*broker.Config)) *replica {
+func startReplica(t *testing.T, store storage.Store, config string, configure ...func(*options.Options)) *testReplica {
 	t.Helper()
-	r := &replica{t: t, memPeer: &memPeer{}, faults: faults.Wrap(store), registry: prometheus.NewRegistry()}
-	cfg := broker.DefaultConfig()
-	cfg.Store, cfg.Registry, cfg.MaxPayloadBytes, cfg.Logger = r.faults, r.registry, 1000, slog.New(slog.NewTextHandler(r.memPeer, nil))
+	r := &testReplica{t: t, memPeer: &memPeer{}, store: faults.Wrap(store), registry: prometheus.NewRegistry()}
+	cfg := options.Default()
+	cfg.Store, cfg.Registry, cfg.MaxPayloadBytes, cfg.Logger = r.store, r.registry, 1000, slog.New(slog.NewTextHandler(r.memPeer, nil))
 	for _, f := range configure {
 		f(&cfg)
 	}
-	b, err := broker.New(cfg)
+	b, err := replica.New(cfg)
 	require.NoError(t, err)
-	r.Relay, err = New(r.mustParse(config), Options{
-		Broker: b, Logger: cfg.Logger, Registry: r.registry,
+	r.Relay, err = New(r.mustParse(config), b, Options{
+		Logger: cfg.Logger, Registry: r.registry,
 		QueueDefaults: cfg.QueueDefaults, MaxPayloadBytes: cfg.MaxPayloadBytes, StopTimeout: 10 * time.Second,
 	})
 	require.NoError(t, err)
@@ -226,7 +230,7 @@ func startReplica(t *testing.T, store storage.Store, config string, configure ..
 	return r
 }
 
-func (r *replica) mustParse(config string) *Config {
+func (r *testReplica) mustParse(config string) *Config {
 	r.t.Helper()
 	c, err := r.parse(config)
 	require.NoError(r.t, err)
@@ -234,20 +238,20 @@ func (r *replica) mustParse(config string) *Config {
 }
 
 // add enqueues messages and gives the stages 100 ms to process them.
-func (r *replica) add(queue string, ms ...broker.NewMessage) {
+func (r *testReplica) add(queue string, ms ...storage.NewMessage) {
 	r.t.Helper()
 	for i := range ms {
 		ms[i].Queue = queue
 	}
-	for batch := range slices.Chunk(ms, broker.MaxBatchItems) {
-		_, err := r.Broker.Enqueue(r.t.Context(), broker.Caller{}, batch)
+	for batch := range slices.Chunk(ms, api.MaxBatchItems) {
+		_, err := r.broker.Enqueue(r.t.Context(), access.Caller{}, batch)
 		require.NoError(r.t, err)
 	}
 	advance(100 * time.Millisecond)
 }
 
-func withPayloads(payloads ...string) []broker.NewMessage {
-	ms := make([]broker.NewMessage, len(payloads))
+func withPayloads(payloads ...string) []storage.NewMessage {
+	ms := make([]storage.NewMessage, len(payloads))
 	for i, p := range payloads {
 		ms[i].Payload = []byte(p)
 	}
@@ -255,11 +259,11 @@ func withPayloads(payloads ...string) []broker.NewMessage {
 }
 
 // messages returns the messages of a queue in all states, oldest first.
-func (r *replica) messages(queue string) []storage.Message {
+func (r *testReplica) messages(queue string) []storage.Message {
 	r.t.Helper()
 	var ms []storage.Message
-	for list := (broker.ListRequest{Queue: queue, IncludePayload: true}); ; {
-		page, next, err := r.Broker.ListMessages(r.t.Context(), broker.Caller{}, list)
+	for list := (admin.ListRequest{Queue: queue, IncludePayload: true}); ; {
+		page, next, err := r.admin.ListMessages(r.t.Context(), access.Caller{}, list)
 		require.NoError(r.t, err)
 		if ms, list.Page.Token = append(ms, page...), next; next == "" {
 			break
@@ -269,7 +273,7 @@ func (r *replica) messages(queue string) []storage.Message {
 	return ms
 }
 
-func (r *replica) payloads(queue string) (payloads []string) {
+func (r *testReplica) payloads(queue string) (payloads []string) {
 	r.t.Helper()
 	for _, m := range r.messages(queue) {
 		payloads = append(payloads, string(m.Payload))
@@ -278,29 +282,29 @@ func (r *replica) payloads(queue string) (payloads []string) {
 }
 
 // only returns the single message of a queue.
-func (r *replica) only(queue string) storage.Message {
+func (r *testReplica) only(queue string) storage.Message {
 	r.t.Helper()
 	ms := r.messages(queue)
 	require.Len(r.t, ms, 1)
 	return ms[0]
 }
 
-func (r *replica) settings(queue string) storage.QueueSettings {
+func (r *testReplica) settings(queue string) storage.QueueSettings {
 	r.t.Helper()
-	q, err := r.Broker.GetQueue(r.t.Context(), broker.Caller{}, queue)
+	q, err := r.admin.GetQueue(r.t.Context(), access.Caller{}, queue)
 	require.NoError(r.t, err)
 	return q.QueueSettings
 }
 
-func (r *replica) revoke(queue string) {
+func (r *testReplica) revoke(queue string) {
 	r.t.Helper()
-	_, err := r.Broker.RevokeClaim(r.t.Context(), broker.Caller{}, queue, wireid.Message(r.only(queue).Ref), false)
+	_, err := r.broker.RevokeClaim(r.t.Context(), access.Caller{}, queue, wireid.Message(r.only(queue).Ref), false)
 	require.NoError(r.t, err)
 }
 
 // metric returns the value of the series queuebox_NAME whose label values, sorted by label name,
 // are labels. For a histogram it returns the number of observations.
-func (r *replica) metric(name string, labels ...string) int {
+func (r *testReplica) metric(name string, labels ...string) int {
 	r.t.Helper()
 	families, err := r.registry.Gather()
 	require.NoError(r.t, err)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/internal/storeop"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
@@ -26,14 +26,14 @@ func manyDestinations(n int) string {
 }
 
 func TestW4IdleDestinationsShareOnePoll(t *testing.T) {
-	withRelay(t, ``, func(t *testing.T, other *replica) {
+	withRelay(t, ``, func(t *testing.T, other *testReplica) {
 		var calls atomic.Int64
-		startReplica(t, intercept.Wrap(other.faults.Store, func(_ context.Context, _ storeop.Op, call func() error) error {
+		startReplica(t, intercept.Wrap(other.store.Store, func(_ context.Context, _ storeop.Op, call func() error) error {
 			calls.Add(1)
 			return call()
 		}), manyDestinations(300))
 		for i := range 30 {
-			other.add(fmt.Sprint("d", i), broker.NewMessage{Delay: time.Hour})
+			other.add(fmt.Sprint("d", i), storage.NewMessage{Delay: time.Hour})
 		}
 		advance(10 * time.Second)
 		calls.Store(0)
@@ -53,14 +53,14 @@ func TestW1W3IdleQueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
 		"shared poll stalls": {fault: faults.Fault{Hang: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRelay(t, manyDestinations(10), func(t *testing.T, r *replica) {
-				other := startReplica(t, r.faults.Store, ``)
-				other.add("d0", broker.NewMessage{Delay: time.Hour})
+			withRelay(t, manyDestinations(10), func(t *testing.T, r *testReplica) {
+				other := startReplica(t, r.store.Store, ``)
+				other.add("d0", storage.NewMessage{Delay: time.Hour})
 				advance(time.Minute)
-				r.faults.Inject(faults.QuietQueues, tt.fault)
+				r.store.Inject(faults.QuietQueues, tt.fault)
 				advance(2 * time.Second)
 				for i := range 5 {
-					other.add(fmt.Sprint("d", i), broker.NewMessage{Delay: tt.delay})
+					other.add(fmt.Sprint("d", i), storage.NewMessage{Delay: tt.delay})
 					advance(max(tt.delay, time.Second) - 100*time.Millisecond)
 					require.Len(t, r.deliveries(), i+1)
 				}
@@ -70,11 +70,11 @@ func TestW1W3IdleQueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
 }
 
 func TestW3IdleQueueFindsADelayThatEndsBeforeItsOwn(t *testing.T) {
-	withRelay(t, manyDestinations(10), func(t *testing.T, r *replica) {
-		other := startReplica(t, r.faults.Store, ``)
+	withRelay(t, manyDestinations(10), func(t *testing.T, r *testReplica) {
+		other := startReplica(t, r.store.Store, ``)
 		advance(time.Minute + 2*time.Second)
-		r.add("d0", broker.NewMessage{Delay: time.Hour})
-		other.add("d0", broker.NewMessage{Delay: 3 * time.Second})
+		r.add("d0", storage.NewMessage{Delay: time.Hour})
+		other.add("d0", storage.NewMessage{Delay: 3 * time.Second})
 		advance(3 * time.Second)
 		require.Len(t, r.deliveries(), 1)
 	})

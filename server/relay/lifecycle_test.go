@@ -17,12 +17,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/storage"
 )
 
 // reload applies config, and checks that it did not wait for anything.
-func (r *replica) reload(config string) {
+func (r *testReplica) reload(config string) {
 	r.t.Helper()
 	began := time.Now()
 	require.NoError(r.t, r.Reload(r.t.Context(), r.mustParse(config)))
@@ -31,7 +31,7 @@ func (r *replica) reload(config string) {
 }
 
 // blockSlow makes each send whose body starts with "slow" wait until finish is closed.
-func (r *replica) blockSlow() (finish chan struct{}) {
+func (r *testReplica) blockSlow() (finish chan struct{}) {
 	finish = make(chan struct{})
 	r.onSend(func(ctx context.Context, d *Delivery) error {
 		if strings.HasPrefix(string(d.Body), "slow") {
@@ -71,7 +71,7 @@ routers: {route: {routes: [{to: [a]}]}}
 destinations:
   a: {queue: one, mem: {tls: {ca: DIR/ca}}, headers: {v: *shared}}
   b: {timeout: 5s, mem: {tls: {cert: DIR/cert, key: DIR/key}}}`, "DIR", dir)
-	withRelay(t, config, func(t *testing.T, r *replica) {
+	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		restarted := func(replacements ...string) (names []string) {
 			config = strings.NewReplacer(replacements...).Replace(config)
 			before := r.config.Load().stages()
@@ -95,7 +95,7 @@ destinations:
 		require.Equal(t, []string{"b"}, restarted())
 
 		require.Empty(t, restarted("queue: two", "queue: two, queue-settings: {lease: 1m}"))
-		_, err := r.Broker.DeleteQueue(t.Context(), broker.Caller{}, "two", true)
+		_, err := r.admin.DeleteQueue(t.Context(), access.Caller{}, "two", true)
 		require.NoError(t, err)
 		r.add("route", withPayloads("x")...)
 		require.Equal(t, time.Minute, r.settings("two").DefaultLease)
@@ -104,7 +104,7 @@ destinations:
 
 func TestRL7UnchangedStagesKeepTheirState(t *testing.T) {
 	const config = "sources: {in: {mem: {}}}\ndestinations: {slow: {mem: {}}, down: {mem: {}}}\n"
-	withRelay(t, ``, func(t *testing.T, r *replica) {
+	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		var connections atomic.Int32
 		r.consume = func(ctx context.Context, _ *Source) error {
 			connections.Add(1)
@@ -112,7 +112,7 @@ func TestRL7UnchangedStagesKeepTheirState(t *testing.T) {
 		}
 		r.reload(config)
 		r.onSend(failWith(errors.New("refused")))
-		r.add("down", make([]broker.NewMessage, 10)...)
+		r.add("down", make([]storage.NewMessage, 10)...)
 		finish := r.blockSlow()
 		r.add("slow", withPayloads("slow")...)
 
@@ -129,7 +129,7 @@ func TestRL7UnchangedStagesKeepTheirState(t *testing.T) {
 }
 
 func TestRL7ChangedStageFinishesItsSendsWithinTheConcurrencyLimit(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, timeout: 5m}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, timeout: 5m}}`, func(t *testing.T, r *testReplica) {
 		finish := r.blockSlow()
 		r.add("out", withPayloads("slow", "slow")...)
 
@@ -153,7 +153,7 @@ func TestRL7ChangedStageFinishesItsSendsWithinTheConcurrencyLimit(t *testing.T) 
 }
 
 func TestRL7StopInterruptsAReplacedStage(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, timeout: 5m}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, timeout: 5m}}`, func(t *testing.T, r *testReplica) {
 		r.blockSlow()
 		r.add("out", withPayloads("slow")...)
 		r.reload(`destinations: {out: {mem: {}}}`)
@@ -164,7 +164,7 @@ func TestRL7StopInterruptsAReplacedStage(t *testing.T) {
 }
 
 func TestRL7ChangedSourceConnectsAfterItHasDisconnected(t *testing.T) {
-	withRelay(t, ``, func(t *testing.T, r *replica) {
+	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		var connections atomic.Int32
 		disconnect := make(chan struct{})
 		r.consume = func(ctx context.Context, _ *Source) error {

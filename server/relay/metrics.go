@@ -85,7 +85,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	if len(destinations) == 0 {
 		return
 	}
-	counts := m.relay.Broker.GaugeCounts()
+	counts := m.relay.catalog.GaugeCounts()
 	for _, d := range destinations {
 		var open, age float64
 		if isOpen, _ := d.state(); isOpen {

@@ -12,7 +12,10 @@ import (
 
 	"github.com/queuebox/queuebox/internal/duration"
 	"github.com/queuebox/queuebox/internal/retry"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/catalog"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -54,7 +57,7 @@ type queuePlan struct {
 	// consumer is the YAML path of the router or destination that claims from the queue.
 	consumer string
 	// retention is the longest need of the stages. Its Source is the YAML path of an option.
-	retention broker.RetentionNeed
+	retention catalog.RetentionNeed
 	// samples has one example message for each schedule that uses the queue. validate checks them,
 	// so that an invalid payload or attribute prevents startup.
 	samples []sampleMessage
@@ -62,7 +65,7 @@ type queuePlan struct {
 
 type sampleMessage struct {
 	path    string
-	message broker.NewMessage
+	message storage.NewMessage
 }
 
 type queuePlans map[string]*queuePlan
@@ -108,8 +111,8 @@ func (plans queuePlans) consume(s *Section, spec queueSpec) (*queuePlan, error) 
 
 // deduplicate records that the queue must keep idempotency keys for at least period. The arguments
 // s and field identify the option that requires this, for use in error messages.
-func (p *queuePlan) deduplicate(s *Section, field string, period time.Duration) broker.RetentionNeed {
-	need := broker.RetentionNeed{Period: period, Source: joinPath(s.path, field)}
+func (p *queuePlan) deduplicate(s *Section, field string, period time.Duration) catalog.RetentionNeed {
+	need := catalog.RetentionNeed{Period: period, Source: joinPath(s.path, field)}
 	if period > p.retention.Period {
 		p.retention = need
 	}
@@ -133,12 +136,12 @@ func (plans queuePlans) validate(r *Relay) error {
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
 		p := plans[name]
 		for i := range p.samples {
-			if err := r.Broker.ValidateMessage(p.samples[i].message); err != nil {
+			if err := api.ValidateMessage(p.samples[i].message, r.MaxPayloadBytes); err != nil {
 				return fmt.Errorf("%s: %w", p.samples[i].path, err)
 			}
 		}
 		s := p.newSettings(&r.QueueDefaults)
-		if _, err := r.Broker.ValidateQueue(broker.QueueSpec{Name: name, Settings: s}); err != nil {
+		if _, err := (api.QueueSpec{Name: name, Settings: s}).NewSettings(r.QueueDefaults); err != nil {
 			return fmt.Errorf("%s: cannot prepare queue %q: %w", p.path, name, err)
 		}
 		if err := checkRetention(p.retention, name, &s, false); err != nil {
@@ -150,11 +153,11 @@ func (plans queuePlans) validate(r *Relay) error {
 
 // prepare returns the named queue, and creates it if it is missing. It changes no existing queue.
 func (plans queuePlans) prepare(ctx context.Context, r *Relay, name string) (storage.Queue, error) {
-	q, err := r.Broker.GetQueue(ctx, r.caller, name)
-	if reasonOf(err) == broker.ReasonQueueNotFound {
-		spec := broker.QueueSpec{Name: name, Settings: plans[name].newSettings(&r.QueueDefaults)}
-		if q, err = r.Broker.CreateQueue(ctx, r.caller, spec); reasonOf(err) == broker.ReasonQueueExists {
-			q, err = r.Broker.GetQueue(ctx, r.caller, name) // another replica has just created it
+	q, err := r.admin.GetQueue(ctx, r.caller, name)
+	if reasonOf(err) == api.ReasonQueueNotFound {
+		spec := api.QueueSpec{Name: name, Settings: plans[name].newSettings(&r.QueueDefaults)}
+		if q, err = r.admin.CreateQueue(ctx, r.caller, spec); reasonOf(err) == api.ReasonQueueExists {
+			q, err = r.admin.GetQueue(ctx, r.caller, name) // another replica has just created it
 		}
 	}
 	if err != nil {
@@ -170,13 +173,13 @@ func (plans queuePlans) warnOfIgnoredSettings(ctx context.Context, r *Relay) {
 		if len(p.named) == 0 {
 			continue
 		}
-		q, err := r.Broker.GetQueue(ctx, r.caller, name)
-		if reasonOf(err) == broker.ReasonQueueNotFound {
+		q, err := r.admin.GetQueue(ctx, r.caller, name)
+		if reasonOf(err) == api.ReasonQueueNotFound {
 			continue
 		} else if err != nil {
 			return // each further call could wait as long
 		}
-		created, _ := r.Broker.ValidateQueue(broker.QueueSpec{Name: name, Settings: p.newSettings(&r.QueueDefaults)}) // checked by validate
+		created, _ := api.QueueSpec{Name: name, Settings: p.newSettings(&r.QueueDefaults)}.NewSettings(r.QueueDefaults) // checked by validate
 		want := specOf(&created).flags()
 		have := specOf(&q.QueueSettings).flags()
 		differences, update := []string{}, []string{"queues update"}
@@ -188,7 +191,7 @@ func (plans queuePlans) warnOfIgnoredSettings(ctx context.Context, r *Relay) {
 		}
 		if len(differences) > 0 {
 			r.Logger.WarnContext(ctx, "queue-settings do not change an existing queue; run the command to apply them", "queue", name,
-				"difference", strings.Join(differences, "; "), "command", broker.QueueCommand(strings.Join(update, " "), name))
+				"difference", strings.Join(differences, "; "), "command", api.QueueCommand(strings.Join(update, " "), name))
 		}
 	}
 }
@@ -249,17 +252,17 @@ func (s *stage) check(ctx context.Context) {
 	for i := 0; i < len(s.otherQueues) && err == nil; i++ {
 		_, err = s.prepareQueue(ctx, s.otherQueues[i])
 	}
-	var problem *broker.Error
+	var problem *api.Error
 	if err != nil {
-		problem = &broker.Error{Reason: broker.ReasonStorageUnavailable, Message: err.Error()}
-		if cause, ok := errors.AsType[*broker.Error](err); ok {
+		problem = &api.Error{Reason: api.ReasonStorageUnavailable, Message: err.Error()}
+		if cause, ok := errors.AsType[*api.Error](err); ok {
 			problem.Message = "cannot prepare a queue: " + cause.Message // observers see this text
 		}
 	}
 	if problem == nil {
-		s.clear(broker.CauseStageDisabled)
+		s.clear(api.CauseStageDisabled)
 	} else {
-		s.raise(broker.Fault{Cause: broker.CauseStageDisabled, Grace: broker.FaultGrace, Description: fmt.Sprintf("The %s %q is disabled: %s.", s.kind, s.name, problem.Message)})
+		s.raise(fault.Fault{Cause: api.CauseStageDisabled, Grace: fault.UsualGrace, Description: fmt.Sprintf("The %s %q is disabled: %s.", s.kind, s.name, problem.Message)})
 	}
 	switch previous := s.disabled.Swap(problem); {
 	case ctx.Err() != nil: // the relay is stopping
@@ -291,11 +294,11 @@ func (s *stage) awaitRepair(ctx context.Context) {
 // withQueues runs a broker call that enqueues ms. If one of their queues has been deleted,
 // withQueues creates that queue with the configured settings and repeats the call. Letting the
 // broker create the queue implicitly would apply the server's defaults.
-func (s *stage) withQueues(ctx context.Context, ms []broker.NewMessage, call func(broker.Caller) error) error {
+func (s *stage) withQueues(ctx context.Context, ms []storage.NewMessage, call func(access.Caller) error) error {
 	c := s.caller()
 	c.ExistingQueuesOnly = true
 	missing := call(c)
-	if reasonOf(missing) != broker.ReasonQueueNotFound {
+	if reasonOf(missing) != api.ReasonQueueNotFound {
 		return missing
 	}
 	prepared := map[string]bool{}
@@ -338,7 +341,7 @@ func (p *queuePlan) newSettings(defaults *storage.QueueSettings) storage.QueueSe
 
 // checkRetention fails if s keeps completed or dead messages for less than needed. Both periods
 // matter because an idempotency key is deleted with its message.
-func checkRetention(need broker.RetentionNeed, name string, s *storage.QueueSettings, exists bool) error {
+func checkRetention(need catalog.RetentionNeed, name string, s *storage.QueueSettings, exists bool) error {
 	flag, kept := "completed-retention", s.CompletedRetention
 	if s.DeadRetention > 0 && s.DeadRetention < kept {
 		flag, kept = "dead-retention", s.DeadRetention
@@ -359,9 +362,9 @@ func checkRetention(need broker.RetentionNeed, name string, s *storage.QueueSett
 }
 
 // reasonOf returns the reason of a broker error, or "" if err is nil.
-func reasonOf(err error) broker.Reason {
+func reasonOf(err error) api.Reason {
 	if err == nil {
 		return ""
 	}
-	return broker.AsError(err).Reason
+	return api.AsError(err).Reason
 }

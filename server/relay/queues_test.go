@@ -8,13 +8,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/storage"
 )
 
 // disabledStages maps "KIND NAME" to the reason why that stage is disabled.
-func (r *replica) disabledStages() map[string]string {
-	all, err := r.Status(r.t.Context(), broker.Caller{})
+func (r *testReplica) disabledStages() map[string]string {
+	all, err := r.Status(r.t.Context(), access.Caller{})
 	require.NoError(r.t, err)
 	disabled := map[string]string{}
 	for _, s := range all {
@@ -31,35 +33,35 @@ sources: {in: {mem: {webhook: true}, queue: short, dedup-window: 1h}}
 schedules: {tick: {every: 1h, queue: short}}
 routers: {route: {queue: filler, routes: [{to: [missing]}]}}
 destinations: {out: {mem: {}, queue: short}}`
-	withRelay(t, `{}`, func(t *testing.T, tenant *replica) {
-		ctx, anyone := t.Context(), broker.Caller{}
-		short := broker.QueueSpec{Name: "short", Settings: storage.QueueSettings{CompletedRetention: 10 * time.Minute}}
-		for _, spec := range []broker.QueueSpec{short, {Name: "filler"}, {Name: "unused"}} {
-			_, err := tenant.Broker.CreateQueue(ctx, anyone, spec)
+	withRelay(t, `{}`, func(t *testing.T, tenant *testReplica) {
+		ctx, anyone := t.Context(), access.Caller{}
+		short := api.QueueSpec{Name: "short", Settings: storage.QueueSettings{CompletedRetention: 10 * time.Minute}}
+		for _, spec := range []api.QueueSpec{short, {Name: "filler"}, {Name: "unused"}} {
+			_, err := tenant.admin.CreateQueue(ctx, anyone, spec)
 			require.NoError(t, err)
 		}
-		require.NoError(t, tenant.faults.PutRecord(ctx, storage.PutRecordParams{Kind: "schedule", Name: "x/corrupt", Body: []byte("{")}))
+		require.NoError(t, tenant.store.PutRecord(ctx, storage.PutRecordParams{Kind: "schedule", Name: "x/corrupt", Body: []byte("{")}))
 
-		r := startReplica(t, tenant.faults, config, func(c *broker.Config) { c.MaxQueues = 3 })
+		r := startReplica(t, tenant.store, config, func(c *options.Options) { c.MaxQueues = 3 })
 		disabled := r.disabledStages()
 		require.Equal(t, []string{"router route", "schedule tick", "source in"}, slices.Sorted(maps.Keys(disabled)))
 		require.Contains(t, disabled["router route"], "--max-queues")
 		require.Contains(t, r.logged(), `msg="relay stage disabled until its queue is repaired" schedule=tick`)
 		require.Equal(t, 1, r.metric("relay_stage_disabled", "tick", "schedule"))
-		tick, err := r.Broker.GetSchedule(ctx, anyone, "short", "tick", false)
+		tick, err := r.scheduler.GetSchedule(ctx, anyone, "short", "tick", false)
 		require.NoError(t, err)
 		require.Contains(t, tick.LastError, "queues update short --completed-retention=40m")
 		event := &Event{DeliveryID: "d", Body: []byte("event")}
 		_, err = r.source("in").Accept(ctx, event)
-		require.Positive(t, broker.AsError(err).RetryDelay())
+		require.Positive(t, api.AsError(err).RetryDelay())
 		r.add("short", withPayloads("a")...)
 		r.add("filler", withPayloads("b")...)
 		require.Equal(t, []string{"a"}, r.bodies(), "only the destination runs")
 
 		short.Settings.CompletedRetention = time.Hour
-		_, err = r.Broker.UpdateQueue(ctx, anyone, short, []string{"completed_retention_ms"})
+		_, err = r.admin.UpdateQueue(ctx, anyone, short, []string{"completed_retention_ms"})
 		require.NoError(t, err)
-		_, err = r.Broker.DeleteQueue(ctx, anyone, "unused", true)
+		_, err = r.admin.DeleteQueue(ctx, anyone, "unused", true)
 		require.NoError(t, err)
 		advance(repairInterval + time.Second)
 		require.Empty(t, r.disabledStages())
@@ -71,7 +73,7 @@ destinations: {out: {mem: {}, queue: short}}`
 		require.Equal(t, []string{"b"}, r.payloads("missing"))
 
 		short.Settings.CompletedRetention = 50 * time.Minute
-		_, err = r.Broker.UpdateQueue(ctx, anyone, short, []string{"completed_retention_ms"})
+		_, err = r.admin.UpdateQueue(ctx, anyone, short, []string{"completed_retention_ms"})
 		require.ErrorContains(t, err, "sources.in.dedup-window needs at least 1h")
 	})
 }
@@ -84,17 +86,17 @@ func TestRL1IgnoredQueueSettingsAreLogged(t *testing.T) {
 	const want = `difference="destinations.my.queue-settings.max-attempts is unlimited, but the queue has 3; ` +
 		`destinations.my.queue-settings.max-in-flight is 5, but the queue has unlimited" ` +
 		`command="queuebox-server queues update --max-attempts=unlimited --max-in-flight=5 'my queue'"`
-	withRelay(t, created, func(t *testing.T, r *replica) {
+	withRelay(t, created, func(t *testing.T, r *testReplica) {
 		require.NotContains(t, r.logged(), "queue-settings")
 		r.reload(changed)
 		require.Contains(t, r.logged(), want)
-		require.Contains(t, startReplica(t, r.faults.Store, changed).logged(), want)
+		require.Contains(t, startReplica(t, r.store.Store, changed).logged(), want)
 	})
 }
 
 func TestRL1ZeroInQueueSettingsIsComparedAsTheDefault(t *testing.T) {
 	const zeros = `{mem: {}, queue-settings: {max-in-flight: 0, max-attempts: 0, lease: 0s}}`
-	withRelay(t, `destinations: {a: {mem: {}, queue-settings: {max-in-flight: 5, max-attempts: 3}}, b: `+zeros+`}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {a: {mem: {}, queue-settings: {max-in-flight: 5, max-attempts: 3}}, b: `+zeros+`}`, func(t *testing.T, r *testReplica) {
 		require.NotContains(t, r.logged(), "queue-settings")
 		r.reload(`destinations: {a: ` + zeros + `}`)
 		require.Contains(t, r.logged(), `queues update --max-attempts=80 --max-in-flight=unlimited a"`)
@@ -102,7 +104,7 @@ func TestRL1ZeroInQueueSettingsIsComparedAsTheDefault(t *testing.T) {
 }
 
 func TestRL1QueueOfRejectedEventsCausesNoWarning(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		require.NotContains(t, r.logged(), "queue-settings")
 	})
 }

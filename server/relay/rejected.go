@@ -2,7 +2,6 @@ package relay
 
 import (
 	"bytes"
-	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/json"
@@ -14,7 +13,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -71,7 +70,7 @@ func (s *Source) rejected(e *Event, r *Rejection) pending {
 	attributes := map[string]string{"source": s.name, "reason": r.Code, "error": fmt.Sprintf("%.1000s", s.errorText(errors.New(r.Message)))}
 	payload := e.Body[:min(int64(len(e.Body)), s.MaxBodyBytes())]
 	truncated := len(payload) < len(e.Body)
-	if len(envelope) <= broker.MaxAttributeBytes-5000 { // leaves room for the other attributes
+	if len(envelope) <= api.MaxAttributeBytes-5000 { // leaves room for the other attributes
 		attributes["event"] = string(envelope)
 	} else if truncated = int64(len(envelope)+len(e.Body)) >= s.MaxBodyBytes(); !truncated {
 		payload = slices.Concat(envelope, []byte("\n"), payload)
@@ -88,9 +87,9 @@ func (s *Source) rejected(e *Event, r *Rejection) pending {
 		id = rand.Text() // IN5: such events are not deduplicated
 	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q%x", []string{s.name, id, cloudEvent[eventPrefix+"source"], e.Topic, e.Key}, sha256.Sum256(e.Body)))
-	return pending{e, broker.NewMessage{
+	return pending{e, storage.NewMessage{
 		Queue: s.rejectedQueue(), Payload: payload, Attributes: attributes,
-		OrderingKey: broker.RejectedKey, IdempotencyKey: fmt.Sprintf("%s%x", broker.RejectedKey, sum),
+		OrderingKey: api.RejectedKey, IdempotencyKey: fmt.Sprintf("%s%x", api.RejectedKey, sum),
 	}, r}
 }
 
@@ -105,57 +104,14 @@ func restore(m *storage.Message) (*Event, *Rejection) {
 	switch {
 	case m.Attributes["truncated"] == "true":
 		return nil, &Rejection{CodeTooLarge, "only a part of the event was kept; have it sent again, and purge this message"}
-	case !strings.HasPrefix(m.IdempotencyKey, broker.RejectedKey) || json.Unmarshal(envelope, &kept) != nil:
+	case !strings.HasPrefix(m.IdempotencyKey, api.RejectedKey) || json.Unmarshal(envelope, &kept) != nil:
 		return nil, &Rejection{CodeInvalidMessage, "no source stored this message; purge it"}
 	}
 	kept.Body = body
 	return new(Event(kept.mapText(unescape))), nil
 }
 
-// sources implements [broker.Sources] with the relay's current configuration.
-type sources struct{ *Relay }
-
-func (r sources) Feed(queue string) bool {
+// hasSource reports whether any source stores its events in the queue.
+func (r *Relay) hasSource(queue string) bool {
 	return slices.ContainsFunc(r.config.Load().sources, func(s *Source) bool { return s.queue == queue })
-}
-
-func (r sources) Reprocess(ctx context.Context, c broker.Caller, queue string, m *storage.Claimed) (outcome string, err error) {
-	settle := func(s broker.Settlement) (storage.Settled, error) {
-		s.Queue = queue + broker.RejectedSuffix
-		s.Claim = broker.RefOf(*m)
-		res, _, err := r.Broker.SettleOne(ctx, c, s)
-		return res, err
-	}
-	all := r.config.Load().sources
-	name := m.Message.Attributes["source"]
-	i := slices.IndexFunc(all, func(s *Source) bool { return s.name == name && s.queue == queue })
-	e, rejection := restore(&m.Message)
-	var message *broker.NewMessage
-	if rejection == nil && i < 0 {
-		rejection = &Rejection{"unknown_source", fmt.Sprintf("this replica has no source %q for queue %q; configure it", name, queue)}
-	} else if rejection == nil {
-		all[i].identify(e)
-		message, rejection = all[i].convert(e, all[i].webhook != nil, all[i].countTransformFailure) //nolint:contextcheck // as in Accept
-	}
-	status := StatusFiltered
-	if message != nil {
-		var res storage.Settled
-		if res, err = settle(broker.Settlement{Action: storage.ActionComplete, FollowUps: []broker.NewMessage{*message}}); err == nil {
-			if slices.Contains(res.Duplicates, true) {
-				return string(StatusDuplicate), nil
-			}
-			return string(StatusStored), nil
-		}
-		status, rejection = classify(err)
-	}
-	switch {
-	case rejection != nil:
-		status = StatusRejected
-		_, err = settle(broker.Settlement{Action: storage.ActionDeadLetter, ReasonCode: rejection.Code, Error: rejection.Message})
-	case status != "":
-		_, err = settle(broker.Settlement{Action: storage.ActionComplete})
-	default:
-		_, _ = settle(broker.Settlement{Action: storage.ActionRelease}) // on failure, the lease expires
-	}
-	return string(status), err
 }

@@ -11,7 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
@@ -23,7 +28,7 @@ const (
 
 // keep sends webhooks whose body and delivery id are the given texts, and requires that the source
 // rejects and keeps them.
-func (r *replica) keep(ids ...string) {
+func (r *testReplica) keep(ids ...string) {
 	r.t.Helper()
 	for _, id := range ids {
 		_, err := r.source("in").Accept(r.t.Context(), &Event{DeliveryID: id, Body: []byte(id)})
@@ -32,11 +37,11 @@ func (r *replica) keep(ids ...string) {
 }
 
 // replayAll replays the rejected events of the queue "in" as the command does.
-func (r *replica) replayAll() (map[string]int64, error) {
+func (r *testReplica) replayAll() (map[string]int64, error) {
 	sum := map[string]int64{}
-	for res := (broker.BulkResult{More: true}); res.More; {
+	for res := (admin.BulkResult{More: true}); res.More; {
 		var err error
-		if res, err = r.Broker.ReplayRejected(r.t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in", ResumeToken: res.ResumeToken}); err != nil {
+		if res, err = r.ReplayRejected(r.t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", ResumeToken: res.ResumeToken}); err != nil {
 			return sum, err
 		}
 		for outcome, n := range res.Outcomes {
@@ -46,7 +51,7 @@ func (r *replica) replayAll() (map[string]int64, error) {
 	return sum, nil
 }
 
-func (r *replica) replayWith(config string) map[string]int64 {
+func (r *testReplica) replayWith(config string) map[string]int64 {
 	r.t.Helper()
 	require.NoError(r.t, r.Reload(r.t.Context(), r.mustParse(config)))
 	sum, err := r.replayAll()
@@ -54,9 +59,9 @@ func (r *replica) replayWith(config string) map[string]int64 {
 	return sum
 }
 
-func (r *replica) problems(queue string) (problems []broker.QueueFinding) {
+func (r *testReplica) problems(queue string) (problems []diagnosis.QueueFinding) {
 	r.t.Helper()
-	x, err := r.Broker.ExplainQueue(r.t.Context(), broker.Caller{}, queue)
+	x, err := r.diagnoser.ExplainQueue(r.t.Context(), access.Caller{}, queue)
 	require.NoError(r.t, err)
 	for _, f := range x.Findings {
 		if f.Problem {
@@ -67,7 +72,7 @@ func (r *replica) problems(queue string) (problems []broker.QueueFinding) {
 }
 
 // problemSeries returns the cause and queue of each series of queuebox_problem that is not zero.
-func (r *replica) problemSeries() (series []string) {
+func (r *testReplica) problemSeries() (series []string) {
 	r.t.Helper()
 	for range 2 { // the first scrape starts the counts that the second reports
 		advance(time.Minute)
@@ -86,7 +91,7 @@ func (r *replica) problemSeries() (series []string) {
 }
 
 func TestIN9ReplayKeepsOrderAndIdentity(t *testing.T) {
-	withRelay(t, brokenSource, func(t *testing.T, r *replica) {
+	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.keep("1", "2", "2", "3", "4", "5", "6")
 		require.Len(t, r.messages("in.rejected"), 6, "a retry is kept once")
 		require.Equal(t, 1, strings.Count(r.logged(), "kept a rejected event in queue in.rejected"))
@@ -113,16 +118,16 @@ func TestIN9ReplayKeepsOrderAndIdentity(t *testing.T) {
 }
 
 func TestIN9EventIsNotAcknowledgedUnlessItIsKept(t *testing.T) {
-	withRelay(t, brokenSource, func(t *testing.T, r *replica) {
-		r.faults.Inject(faults.Enqueue, faults.Fault{Refuse: true})
+	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
+		r.store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
 		_, err := r.source("in").Accept(t.Context(), &Event{DeliveryID: "1"})
-		require.Equal(t, broker.ReasonStorageUnavailable, reasonOf(err))
+		require.Equal(t, api.ReasonStorageUnavailable, reasonOf(err))
 	})
 }
 
 func TestIN9OnlyRetriesAreKeptOnce(t *testing.T) {
 	const config = `sources: {a: {queue: in, mem: {webhook: true}, topic: body.x}, b: {queue: in, mem: {}, topic: body.x}}`
-	withRelay(t, config, func(t *testing.T, r *replica) {
+	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		want := 0
 		for i, tt := range []struct {
 			source, id, body, header string
@@ -152,9 +157,9 @@ func TestIN9OnlyRetriesAreKeptOnce(t *testing.T) {
 }
 
 func TestIN9KeptEventRoundTripsWithoutCredentials(t *testing.T) {
-	withRelay(t, ``, func(t *testing.T, r *replica) {
+	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		const config = `sources: {in: {mem: {token: {env: SECRET}}, filter: body.wrong, keep-headers: [x-page-token]}}`
-		r = startReplica(t, r.faults, config, func(c *broker.Config) { c.MaxPayloadBytes = 200_000 })
+		r = startReplica(t, r.store, config, func(c *options.Options) { c.MaxPayloadBytes = 200_000 })
 		const odd = "\x00\xff\"\\\n é"
 		many := map[string]string{"content-encoding": odd, "x-page-token": "kept", "x-author": "", odd: odd}
 		for i := range 100 {
@@ -184,11 +189,11 @@ func TestIN9KeptEventRoundTripsWithoutCredentials(t *testing.T) {
 
 func TestIN9TruncatedForgedAndInvalidEventsAreNotReplayed(t *testing.T) {
 	const config = `sources: {in: {mem: {}}}`
-	withRelay(t, config, func(t *testing.T, r *replica) {
+	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		require.NoError(t, r.source("in").Store(t.Context(), []Event{{Body: make([]byte, 1001)}, {ContentType: "\xff"}}))
 		genuine := r.messages("in.rejected")[1]
-		forged := broker.NewMessage{Queue: "in.rejected", Attributes: map[string]string{"source": "in", "event": "{}"}, IdempotencyKey: genuine.IdempotencyKey + "0"}
-		_, err := r.Broker.EnqueueOne(t.Context(), broker.Caller{Principal: auth.Unrestricted("tenant")}, forged)
+		forged := storage.NewMessage{Queue: "in.rejected", Attributes: map[string]string{"source": "in", "event": "{}"}, IdempotencyKey: genuine.IdempotencyKey + "0"}
+		_, err := r.broker.EnqueueOne(t.Context(), access.Caller{Principal: auth.Unrestricted("tenant")}, forged)
 		require.ErrorContains(t, err, "reserved")
 		forged.IdempotencyKey, forged.OrderingKey = "", genuine.OrderingKey
 		r.add("in.rejected", forged)
@@ -202,31 +207,31 @@ func TestIN9TruncatedForgedAndInvalidEventsAreNotReplayed(t *testing.T) {
 }
 
 func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
-	withRelay(t, brokenSource, func(t *testing.T, old *replica) {
+	withRelay(t, brokenSource, func(t *testing.T, old *testReplica) {
 		var want []string
 		for i := range 20 {
 			want = append(want, fmt.Sprint("event ", i))
 		}
 		old.keep(want...)
-		a, b := startReplica(t, old.faults, correctedSource), startReplica(t, old.faults, correctedSource)
-		res, err := old.Broker.ReplayRejected(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in", MaxMessages: 5})
+		a, b := startReplica(t, old.store, correctedSource), startReplica(t, old.store, correctedSource)
+		res, err := old.ReplayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", MaxMessages: 5})
 		require.NoError(t, err)
 		require.Equal(t, map[string]int64{"rejected": 5}, res.Outcomes)
 		require.True(t, res.More)
 		// This claim stands for a replay that crashed.
-		crashed, err := old.Broker.Claim(t.Context(), broker.Caller{}, broker.ClaimRequest{Queue: "in.rejected"})
+		crashed, err := old.broker.Claim(t.Context(), access.Caller{}, broker.ClaimRequest{Queue: "in.rejected"})
 		require.NoError(t, err)
 		require.Len(t, crashed.Messages, 1)
 
-		for res = (broker.BulkResult{}); res.Count == 0; {
-			res, err = a.Broker.ReplayRejected(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in", MaxMessages: 1, ResumeToken: res.ResumeToken})
+		for res = (admin.BulkResult{}); res.Count == 0; {
+			res, err = a.ReplayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", MaxMessages: 1, ResumeToken: res.ResumeToken})
 			require.NoError(t, err)
 		}
 		require.Equal(t, want[:1], a.payloads("in"))
 
-		a.faults.Inject(faults.Settle, faults.Fault{DropResponse: true, Times: 1})
+		a.store.Inject(faults.Settle, faults.Fault{DropResponse: true, Times: 1})
 		var wg sync.WaitGroup
-		for _, r := range []*replica{a, b} {
+		for _, r := range []*testReplica{a, b} {
 			wg.Go(func() { _, _ = r.replayAll() })
 		}
 		wg.Wait()
@@ -235,41 +240,41 @@ func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 }
 
 func TestIN9ReplayStopsAtAFullQueue(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {webhook: true}, topic: body.wrong, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `sources: {in: {mem: {webhook: true}, topic: body.wrong, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *testReplica) {
 		r.keep("1", "2", "3")
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(correctedSource)))
 		sum, err := r.replayAll()
-		require.Equal(t, broker.ReasonQueueFull, reasonOf(err))
+		require.Equal(t, api.ReasonQueueFull, reasonOf(err))
 		require.Equal(t, map[string]int64{"stored": 2}, sum)
 		require.Equal(t, storage.StatePending, r.messages("in.rejected")[2].State)
 	})
 }
 
 func TestIN9ReplayNeedsTheAdminRoleAndASource(t *testing.T) {
-	withRelay(t, brokenSource, func(t *testing.T, r *replica) {
+	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.keep("1")
-		_, err := r.Broker.ReplayRejected(t.Context(), broker.Caller{Principal: &auth.Principal{Name: "tenant"}}, broker.BulkRequest{Queue: "in"})
-		require.Equal(t, broker.ReasonPermissionDenied, reasonOf(err))
-		_, err = r.Broker.ReplayRejected(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in.rejected"})
+		_, err := r.ReplayRejected(t.Context(), access.Caller{Principal: &auth.Principal{Name: "tenant"}}, admin.BulkRequest{Queue: "in"})
+		require.Equal(t, api.ReasonPermissionDenied, reasonOf(err))
+		_, err = r.ReplayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in.rejected"})
 		require.ErrorContains(t, err, "no source on this replica")
 	})
 }
 
 func TestIN9KeptEventsNeverExpireAndAreExplained(t *testing.T) {
-	withRelay(t, ``, func(t *testing.T, other *replica) {
-		r := startReplica(t, other.faults, brokenSource, func(c *broker.Config) { c.QueueDefaults.DeadRetention = time.Second })
+	withRelay(t, ``, func(t *testing.T, other *testReplica) {
+		r := startReplica(t, other.store, brokenSource, func(c *options.Options) { c.QueueDefaults.DeadRetention = time.Second })
 		require.Empty(t, r.problems("in"))
 		r.keep("1", "2")
 		require.Zero(t, r.settings("in.rejected").DeadRetention)
-		claims := r.faults.Calls(faults.Claim)
+		claims := r.store.Calls(faults.Claim)
 		advance(time.Minute)
-		require.Equal(t, claims, r.faults.Calls(faults.Claim), "nothing polls the rejected events")
+		require.Equal(t, claims, r.store.Calls(faults.Claim), "nothing polls the rejected events")
 
 		require.NoError(t, other.Reload(t.Context(), other.mustParse(brokenSource)))
 		for _, reason := range []string{"sources.in.topic", "sources.in.filter"} {
 			problems := other.problems("in")
 			require.Len(t, problems, 1)
-			require.Equal(t, broker.CauseSourceRejecting, problems[0].Cause)
+			require.Equal(t, api.CauseSourceRejecting, problems[0].Cause)
 			require.Equal(t, "queuebox-server relay replay in", problems[0].Command)
 			require.Regexp(t, "2 rejected events.*"+reason, problems[0].Description)
 			require.Empty(t, other.problems("in.rejected"), "it needs no worker")
@@ -284,7 +289,7 @@ func TestIN9KeptEventsNeverExpireAndAreExplained(t *testing.T) {
 }
 
 func TestIN9ReplayUsesThePresetOfTheCorrectedSource(t *testing.T) {
-	withRelay(t, correctedSource, func(t *testing.T, r *replica) {
+	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		_, err := r.source("in").Accept(t.Context(), &Event{Headers: map[string]string{"delivery": "1"}})
 		require.ErrorContains(t, err, CodeMissingKey)
 		require.Equal(t, map[string]int64{"stored": 1}, r.replayWith(`sources: {in: {mem: {webhook: true, address: delivery}}}`))

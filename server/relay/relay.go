@@ -29,13 +29,22 @@ import (
 	"github.com/queuebox/queuebox/internal/redact"
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/catalog"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/replica"
+	"github.com/queuebox/queuebox/server/internal/schedule"
+	"github.com/queuebox/queuebox/server/internal/store"
+	"github.com/queuebox/queuebox/server/internal/telemetry"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Options holds the dependencies of a Relay. Package server sets them.
+// Options holds the settings of a Relay. Package server sets them.
 type Options struct {
-	Broker   *broker.Broker
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
 	// QueueDefaults and MaxPayloadBytes must match the broker's configuration.
@@ -49,7 +58,17 @@ type Options struct {
 type Relay struct {
 	Options
 
-	caller  broker.Caller
+	db        *store.DB
+	telemetry *telemetry.Metrics
+	faults    *fault.Table
+	access    *access.Control
+	catalog   *catalog.Catalog
+	broker    *broker.Broker
+	admin     *admin.Admin
+	scheduler *schedule.Scheduler
+	diagnoser *diagnosis.Diagnoser
+
+	caller  access.Caller
 	metrics *metrics
 	now     func() time.Time
 
@@ -64,11 +83,22 @@ type Relay struct {
 	started bool
 }
 
-// New returns a Relay without querying the database. A nil Config has no stages.
-func New(c *Config, opts Options) (*Relay, error) {
+// New returns a Relay without querying the database. A nil Config has no stages. Package server
+// calls it; programs use server.Server.Relay.
+func New(c *Config, parts *replica.Replica, opts Options) (*Relay, error) {
 	r := &Relay{
-		Options: opts, caller: broker.Caller{Principal: auth.Unrestricted("(relay)"), UnlimitedFollowUps: true, KeepsRejected: true},
-		now: time.Now, //nolint:forbidigo // measures intervals only
+		Options:   opts,
+		db:        parts.DB,
+		telemetry: parts.Metrics,
+		faults:    parts.Faults,
+		access:    parts.Access,
+		catalog:   parts.Catalog,
+		broker:    parts.Broker,
+		admin:     parts.Admin,
+		scheduler: parts.Scheduler,
+		diagnoser: parts.Diagnoser,
+		caller:    access.Caller{Principal: auth.Unrestricted("(relay)"), UnlimitedFollowUps: true, KeepsRejected: true},
+		now:       time.Now, //nolint:forbidigo // measures intervals only
 	}
 	if c == nil {
 		c = &Config{}
@@ -79,7 +109,7 @@ func New(c *Config, opts Options) (*Relay, error) {
 	if err := opts.Registry.Register(r.metrics); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
-	r.Broker.SetSources(sources{r})
+	r.diagnoser.HasSource = r.hasSource
 	return r, nil
 }
 
@@ -94,16 +124,16 @@ func (r *Relay) attach(c *Config) {
 			s.initMetrics()
 		}
 	}
-	files := make([]*broker.FileSchedule, len(c.schedules))
+	files := make([]*schedule.FileSchedule, len(c.schedules))
 	for i, s := range c.schedules {
 		files[i] = s.file
 	}
-	r.Broker.SetFileSchedules(files)
-	needs := map[string]broker.RetentionNeed{}
+	r.scheduler.SetFileSchedules(files)
+	needs := map[string]catalog.RetentionNeed{}
 	for name, plan := range c.queues {
 		needs[name] = plan.retention
 	}
-	r.Broker.RequireRetention(needs)
+	r.catalog.RequireRetention(needs)
 }
 
 // Start creates the missing queues and starts the stages. It fails only for a mistake in the
@@ -148,11 +178,11 @@ func (r *Relay) Reload(ctx context.Context, c *Config) error {
 // every queue's diagnosis until a reload succeeds.
 func (r *Relay) ReportReload(err error) {
 	if err == nil {
-		r.Broker.ClearFault(broker.CauseReloadFailed, "relay")
+		r.faults.Clear(api.CauseReloadFailed, "relay")
 		return
 	}
-	r.Broker.RaiseFault(broker.Fault{
-		Cause: broker.CauseReloadFailed, Subject: "relay", Detail: "Error: " + redact.Text(err.Error()) + ".",
+	r.faults.Raise(fault.Fault{
+		Cause: api.CauseReloadFailed, Subject: "relay", Detail: "Error: " + redact.Text(err.Error()) + ".",
 		Description: "The relay's configuration could not be reloaded, so the previous version is still in use. Correct the file and send SIGHUP again.",
 	})
 }
@@ -213,8 +243,8 @@ type stage struct {
 	name, queue string
 	// otherQueues lists the queues besides queue to which the stage enqueues.
 	otherQueues []string
-	retention   broker.RetentionNeed
-	file        *broker.FileSchedule // set only for a schedule
+	retention   catalog.RetentionNeed
+	file        *schedule.FileSchedule // set only for a schedule
 
 	// The following fields are set by attach.
 	relay  *Relay
@@ -225,7 +255,7 @@ type stage struct {
 	faultMu  sync.RWMutex
 	replaced bool
 	// disabled says why the stage cannot start, or is nil.
-	disabled atomic.Pointer[broker.Error]
+	disabled atomic.Pointer[api.Error]
 	// lastFailure is the most recent error, for StageStatus.
 	lastFailure atomic.Pointer[failure]
 	// logged maps each action of stage.failed to the time of its last log entry.

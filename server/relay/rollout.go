@@ -8,7 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -30,7 +32,7 @@ func (w *worker) offer(ctx context.Context, m *storage.Message, s broker.Settlem
 		return s
 	}
 	began := w.relay.now()
-	running, err := w.relay.Broker.UserAgents(ctx, w.caller(), w.queue)
+	running, err := w.relay.diagnoser.UserAgents(ctx, w.caller(), w.queue)
 	refused, awaited := []string{w.agent}, false
 	for _, agent := range running {
 		switch {
@@ -71,8 +73,8 @@ func (w *worker) reportMismatch() {
 		w.firstMismatch = now
 	}
 	w.lastMismatch = now
-	w.raise(broker.Fault{
-		Cause: broker.CauseConfigMismatch, Lasts: mismatchLasts, Notice: now.Sub(w.firstMismatch) < longRollout,
+	w.raise(fault.Fault{
+		Cause: api.CauseConfigMismatch, Lasts: mismatchLasts, Notice: now.Sub(w.firstMismatch) < longRollout,
 		Description: fmt.Sprintf("The replicas have different configurations of the %s %q, and pass on the messages that they cannot handle. "+
 			"Give them all the same file.", w.kind, w.name),
 	})

@@ -7,12 +7,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
-func withTopic(topic string) broker.NewMessage {
-	return broker.NewMessage{Payload: []byte(`{"new": 1}`), OrderingKey: "k", Attributes: map[string]string{"topic": topic}}
+func withTopic(topic string) storage.NewMessage {
+	return storage.NewMessage{Payload: []byte(`{"new": 1}`), OrderingKey: "k", Attributes: map[string]string{"topic": topic}}
 }
 
 func TestRL8RolloutCreatesNoDeadLetters(t *testing.T) {
@@ -32,17 +33,17 @@ func TestRL8RolloutCreatesNoDeadLetters(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRelay(t, configs[1], func(t *testing.T, updated *replica) {
-				outdated := startReplica(t, updated.faults.Store, configs[0])
+			withRelay(t, configs[1], func(t *testing.T, updated *testReplica) {
+				outdated := startReplica(t, updated.store.Store, configs[0])
 				for i := range 2 {
 					advance(3 * time.Minute)
 					outdated.add("in", withTopic("new"), withTopic("new"))
 					advance(45 * time.Second)
 					require.Len(t, updated.deliveries(), 2*(i+1))
 				}
-				x, err := outdated.Broker.ExplainQueue(t.Context(), broker.Caller{}, "in")
+				x, err := outdated.diagnoser.ExplainQueue(t.Context(), access.Caller{}, "in")
 				require.NoError(t, err)
-				require.Equal(t, broker.CauseConfigMismatch, x.Findings[0].Cause)
+				require.Equal(t, api.CauseConfigMismatch, x.Findings[0].Cause)
 				require.False(t, x.Findings[0].Problem)
 			})
 		})
@@ -51,8 +52,8 @@ func TestRL8RolloutCreatesNoDeadLetters(t *testing.T) {
 
 func TestRL8ConfigurationCountsFromItsFirstMessage(t *testing.T) {
 	const old = `routers: {in: {routes: [{topic: old, to: []}]}}`
-	withRelay(t, old, func(t *testing.T, outdated *replica) {
-		other := startReplica(t, outdated.faults.Store, old)
+	withRelay(t, old, func(t *testing.T, outdated *testReplica) {
+		other := startReplica(t, outdated.store.Store, old)
 		outdated.add("in", withTopic("unknown"))
 		advance(5 * time.Second) // the replicas now report the old configuration
 		other.reload(`routers: {in: {routes: [{topic: new, to: [out]}]}}`)
@@ -65,8 +66,8 @@ func TestRL8ConfigurationCountsFromItsFirstMessage(t *testing.T) {
 func TestRL8MessageThatNoConfigurationRoutesIsDeadLettered(t *testing.T) {
 	for name, stop := range map[string]bool{"both run": false, "the other has stopped": true} {
 		t.Run(name, func(t *testing.T) {
-			withRelay(t, `routers: {in: {routes: [{topic: old, to: [out]}]}}`, func(t *testing.T, r *replica) {
-				other := startReplica(t, r.faults.Store, `routers: {in: {routes: [{topic: old, to: [out]}, {topic: new, to: [out]}]}}`)
+			withRelay(t, `routers: {in: {routes: [{topic: old, to: [out]}]}}`, func(t *testing.T, r *testReplica) {
+				other := startReplica(t, r.store.Store, `routers: {in: {routes: [{topic: old, to: [out]}, {topic: new, to: [out]}]}}`)
 				if stop {
 					other.Stop()
 				}
@@ -81,7 +82,7 @@ func TestRL8MessageThatNoConfigurationRoutesIsDeadLettered(t *testing.T) {
 }
 
 func TestRL8UnroutableMessagesDelayTheirKeyOnlyOnce(t *testing.T) {
-	withRelay(t, `routers: {in: {routes: [{topic: old, to: [out]}]}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `routers: {in: {routes: [{topic: old, to: [out]}]}}`, func(t *testing.T, r *testReplica) {
 		for range 20 {
 			r.add("in", withTopic("unknown"))
 		}
@@ -92,9 +93,9 @@ func TestRL8UnroutableMessagesDelayTheirKeyOnlyOnce(t *testing.T) {
 }
 
 func TestRL8InvalidAddressIsOfferedToTheOtherConfiguration(t *testing.T) {
-	withRelay(t, `destinations: {in: {mem: {address: old}}}`, func(t *testing.T, outdated *replica) {
+	withRelay(t, `destinations: {in: {mem: {address: old}}}`, func(t *testing.T, outdated *testReplica) {
 		outdated.onSend(failWith(&SendError{Err: errors.New("empty"), DeadCode: CodeInvalidAddress}))
-		updated := startReplica(t, outdated.faults.Store, `destinations: {in: {mem: {address: new}}}`)
+		updated := startReplica(t, outdated.store.Store, `destinations: {in: {mem: {address: new}}}`)
 		outdated.add("in", withTopic("new"))
 		advance(45 * time.Second)
 		require.NotEmpty(t, outdated.deliveries())

@@ -10,7 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/relay/expr"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -152,7 +152,7 @@ func (r *router) initMetrics() {
 }
 
 func (r *router) run(p phases) {
-	runWorker(&r.stage, p, r, r.concurrency, r.relay.Broker.ClaimsLost("inbox"))
+	runWorker(&r.stage, p, r, r.concurrency, r.relay.telemetry.ClaimsLost("inbox"))
 }
 
 func (r *router) describe(s *StageStatus) {
@@ -175,7 +175,7 @@ func (r *router) handle(ctx context.Context, m *storage.Claimed) broker.Settleme
 
 // route returns one copy of m for each distinct target of the matching routes. On failure, it
 // returns the code with which to dead-letter m.
-func (r *router) route(m *storage.Message, countTransformFailure func()) (copies []broker.NewMessage, code string, _ error) {
+func (r *router) route(m *storage.Message, countTransformFailure func()) (copies []storage.NewMessage, code string, _ error) {
 	in := inputOf(m)
 	matched := false
 	metadata := originOf(m)
@@ -194,10 +194,10 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 			return nil, CodeExpressionFailed, err
 		}
 		for _, queue := range rt.queues {
-			if !slices.ContainsFunc(copies, func(c broker.NewMessage) bool { return c.Queue == queue }) {
+			if !slices.ContainsFunc(copies, func(c storage.NewMessage) bool { return c.Queue == queue }) {
 				// A copy has no idempotency key, because unrelated messages from different queues can have
 				// the same key and would be taken for duplicates in the target queue.
-				copies = append(copies, broker.NewMessage{
+				copies = append(copies, storage.NewMessage{
 					Queue: queue, Payload: payload, ContentType: contentType, Attributes: attributes, Metadata: metadata,
 					OrderingKey: m.OrderingKey, GroupKey: m.GroupKey, Priority: m.Priority, ExpireTime: m.ExpireTime,
 				})

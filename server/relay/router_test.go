@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
@@ -44,7 +45,7 @@ routers:
       - {topic: lenient, to: [b], transform: body.missing, on-error: original}
       - {topic: large, to: [a, b], transform: raw + raw}`
 	for match, wantB := range map[string][]string{"first": {"1", "text"}, "all": {"2", "1", "text"}} {
-		withRelay(t, fmt.Sprintf(config, match), func(t *testing.T, r *replica) {
+		withRelay(t, fmt.Sprintf(config, match), func(t *testing.T, r *testReplica) {
 			for i, tt := range []struct{ topic, payload, code string }{
 				{"order.paid", `{"n": 2}`, ""},
 				{"order.paid", `{"n": 1}`, ""},
@@ -54,7 +55,7 @@ routers:
 				{"other", "", CodeNoRoute},
 				{"large", strings.Repeat("x", 600), CodeInvalidMessage},
 			} {
-				r.add("in", broker.NewMessage{Payload: []byte(tt.payload), Attributes: map[string]string{"topic": tt.topic}})
+				r.add("in", storage.NewMessage{Payload: []byte(tt.payload), Attributes: map[string]string{"topic": tt.topic}})
 				advance(reportLag)
 				require.Equal(t, tt.code, r.messages("in")[i].ReasonCode, i)
 			}
@@ -77,10 +78,10 @@ func TestRT2CreatesEachCopyOnce(t *testing.T) {
 		"lost claim":    {fault: faults.Fault{Delay: 2 * time.Second, Times: 1}, lost: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRelay(t, fanOut, func(t *testing.T, r *replica) {
-				r.faults.Inject(faults.Settle, tt.fault)
+			withRelay(t, fanOut, func(t *testing.T, r *testReplica) {
+				r.store.Inject(faults.Settle, tt.fault)
 				expiry := time.Now().Add(time.Hour).UTC()
-				r.add("in", broker.NewMessage{IdempotencyKey: "once", OrderingKey: "k", Priority: 3, ExpireTime: expiry})
+				r.add("in", storage.NewMessage{IdempotencyKey: "once", OrderingKey: "k", Priority: 3, ExpireTime: expiry})
 				if tt.lost > 0 {
 					r.revoke("in")
 				}
@@ -97,13 +98,13 @@ func TestRT2CreatesEachCopyOnce(t *testing.T) {
 }
 
 func TestRT3KeepsTheOrderOfEachKeyOnTwoReplicas(t *testing.T) {
-	withRelay(t, fanOut, func(t *testing.T, r *replica) {
-		other := startReplica(t, r.faults.Store, fanOut)
-		r.faults.Inject(faults.Settle, faults.Fault{DropResponse: true, After: 1, Times: 8})
-		ms, want := make([]broker.NewMessage, 60), map[string][]string{}
+	withRelay(t, fanOut, func(t *testing.T, r *testReplica) {
+		other := startReplica(t, r.store.Store, fanOut)
+		r.store.Inject(faults.Settle, faults.Fault{DropResponse: true, After: 1, Times: 8})
+		ms, want := make([]storage.NewMessage, 60), map[string][]string{}
 		for i := range ms {
 			key := strconv.Itoa(i % 4)
-			ms[i], want[key] = broker.NewMessage{Payload: []byte(strconv.Itoa(i)), OrderingKey: key}, append(want[key], strconv.Itoa(i))
+			ms[i], want[key] = storage.NewMessage{Payload: []byte(strconv.Itoa(i)), OrderingKey: key}, append(want[key], strconv.Itoa(i))
 		}
 		r.add("in", ms[:30]...)
 		other.add("in", ms[30:]...)
@@ -123,14 +124,14 @@ func TestRT4AFullQueueDelaysNoOther(t *testing.T) {
 destinations:
   a: {queue: stuck, mem: {}, transform: b"stuck", queue-settings: {max-messages: 1}}
   b: {mem: {}}`
-	withRelay(t, config, func(t *testing.T, r *replica) {
+	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, d *Delivery) error {
 			if string(d.Body) == "stuck" {
 				return hang(ctx, d)
 			}
 			return nil
 		})
-		r.add("in", make([]broker.NewMessage, 40)...)
+		r.add("in", make([]storage.NewMessage, 40)...)
 		advance(time.Second)
 		require.Len(t, r.messages("stuck"), 40)
 		require.Equal(t, 40, r.metric("outbox_messages_total", "b", "sent"))
@@ -142,12 +143,12 @@ func TestDeletedQueuesGetTheirSettingsBack(t *testing.T) {
 sources: {in: {mem: {}, filter: body}, lone: {mem: {}}}
 routers: {in: {routes: [{to: [out]}]}}
 destinations: {out: {mem: {}}, idle: {mem: {}}}`
-	withRelay(t, config, func(t *testing.T, r *replica) {
+	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		before := map[string]storage.QueueSettings{}
 		remove := func(queues ...string) {
 			for _, queue := range queues {
 				before[queue] = r.settings(queue)
-				_, err := r.Broker.DeleteQueue(t.Context(), broker.Caller{}, queue, true)
+				_, err := r.admin.DeleteQueue(t.Context(), access.Caller{}, queue, true)
 				require.NoError(t, err)
 			}
 		}
@@ -164,16 +165,16 @@ destinations: {out: {mem: {}}, idle: {mem: {}}}`
 }
 
 func TestRT2CopyKeepsItsGroup(t *testing.T) {
-	withRelay(t, `routers: {in: {routes: [{to: [a]}]}}`, func(t *testing.T, r *replica) {
-		r.add("in", broker.NewMessage{GroupKey: "tenant"})
+	withRelay(t, `routers: {in: {routes: [{to: [a]}]}}`, func(t *testing.T, r *testReplica) {
+		r.add("in", storage.NewMessage{GroupKey: "tenant"})
 		require.Equal(t, "tenant", r.messages("a")[0].GroupKey)
 	})
 }
 
 func TestA15RelaySharesNoLimitWithAPrincipalNamedRelay(t *testing.T) {
-	withRelay(t, fanOut, func(t *testing.T, r *replica) {
+	withRelay(t, fanOut, func(t *testing.T, r *testReplica) {
 		tenant := &auth.Principal{Name: "relay", Grants: []auth.Grant{{Role: auth.Worker, Pattern: "a"}}, Limits: auth.Limits{Waiters: 1}}
-		_, err := r.Broker.Claim(t.Context(), broker.Caller{Principal: tenant}, broker.ClaimRequest{Queue: "a", MaxMessages: 1, Wait: time.Second})
+		_, err := r.broker.Claim(t.Context(), access.Caller{Principal: tenant}, broker.ClaimRequest{Queue: "a", MaxMessages: 1, Wait: time.Second})
 		require.NoError(t, err, "the router's waiting claim counted toward the tenant's limit")
 	})
 }

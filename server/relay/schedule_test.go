@@ -15,7 +15,12 @@ import (
 	"github.com/stretchr/testify/require"
 	driversqlite "modernc.org/sqlite"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/test/testutil/faults"
@@ -35,7 +40,7 @@ type scheduleCluster struct {
 	t     *testing.T
 	store *faults.Store
 	// client has no faults.
-	client *broker.Broker
+	client *replicatest.Replica
 }
 
 // withScheduleCluster starts the database clock at the given time.
@@ -50,33 +55,23 @@ func withScheduleCluster(t *testing.T, start string, test func(*testing.T, *sche
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.Close()) })
 		c := &scheduleCluster{t: t, store: faults.Wrap(store)}
-		c.client = c.newBroker(store)
+		c.client = replicatest.Attach(t, store)
 		test(t, c)
 	})
-}
-
-// newBroker returns a broker without maintenance jobs, so only schedules query the database.
-func (c *scheduleCluster) newBroker(store storage.Store) *broker.Broker {
-	cfg := broker.DefaultConfig()
-	cfg.Store, cfg.Logger = store, slog.New(slog.DiscardHandler)
-	b, err := broker.New(cfg)
-	require.NoError(c.t, err)
-	c.t.Cleanup(func() { b.Run(c.t.Context()) }) // the context has ended, so Run only stops the broker
-	return b
 }
 
 func parseScheduleOptions(options string) (*Config, error) {
 	return Parse([]byte("schedules: {s: {"+options+"}}"), ParseOptions{})
 }
 
-func (c *scheduleCluster) tryStart(options string) (*Relay, error) {
-	config, err := parseScheduleOptions(options)
+func (c *scheduleCluster) tryStart(settings string) (*Relay, error) {
+	config, err := parseScheduleOptions(settings)
 	if err != nil {
 		return nil, err
 	}
-	r, err := New(config, Options{
-		Broker: c.newBroker(c.store), Logger: slog.New(slog.DiscardHandler), Registry: prometheus.NewRegistry(),
-		QueueDefaults: broker.DefaultConfig().QueueDefaults, StopTimeout: time.Second,
+	r, err := New(config, replicatest.Attach(c.t, c.store).Replica, Options{
+		Logger: slog.New(slog.DiscardHandler), Registry: prometheus.NewRegistry(),
+		QueueDefaults: options.Default().QueueDefaults, StopTimeout: time.Second,
 	})
 	require.NoError(c.t, err)
 	c.t.Cleanup(r.Stop)
@@ -97,7 +92,7 @@ func (c *scheduleCluster) pass(d time.Duration) {
 
 // messages returns the queue's messages in the given states, oldest first.
 func (c *scheduleCluster) messages(states ...storage.State) []storage.Message {
-	ms, _, err := c.client.ListMessages(c.t.Context(), broker.Caller{}, broker.ListRequest{Queue: "s", Filter: broker.Filter{States: states}, IncludePayload: true})
+	ms, _, err := c.client.ListMessages(c.t.Context(), access.Caller{}, admin.ListRequest{Queue: "s", Filter: api.Filter{States: states}, IncludePayload: true})
 	require.NoError(c.t, err)
 	slices.Reverse(ms)
 	return ms
@@ -115,23 +110,23 @@ func (c *scheduleCluster) requirePending(want string) {
 
 // forget deletes all messages and their idempotency keys, as the end of their retention does.
 func (c *scheduleCluster) forget() {
-	_, err := c.client.Purge(c.t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "s", Filter: broker.Filter{States: []storage.State{storage.StatePending}}})
+	_, err := c.client.Purge(c.t.Context(), access.Caller{}, admin.BulkRequest{Queue: "s", Filter: api.Filter{States: []storage.State{storage.StatePending}}})
 	require.NoError(c.t, err)
 }
 
 // work completes the claimable messages and returns their number.
 func (c *scheduleCluster) work() int {
-	res, err := c.client.Claim(c.t.Context(), broker.Caller{}, broker.ClaimRequest{Queue: "s", WorkerID: "w", MaxMessages: 10})
+	res, err := c.client.Claim(c.t.Context(), access.Caller{}, broker.ClaimRequest{Queue: "s", WorkerID: "w", MaxMessages: 10})
 	require.NoError(c.t, err)
 	for i := range res.Messages {
-		_, _, err := c.client.SettleOne(c.t.Context(), broker.Caller{}, broker.Settlement{Queue: "s", Claim: broker.RefOf(res.Messages[i]), Action: storage.ActionComplete})
+		_, _, err := c.client.SettleOne(c.t.Context(), access.Caller{}, broker.Settlement{Queue: "s", Claim: api.RefOf(res.Messages[i]), Action: storage.ActionComplete})
 		require.NoError(c.t, err)
 	}
 	return len(res.Messages)
 }
 
 func (c *scheduleCluster) status(r *Relay) StageStatus {
-	all, err := r.Status(c.t.Context(), broker.Caller{})
+	all, err := r.Status(c.t.Context(), access.Caller{})
 	require.NoError(c.t, err)
 	return all[0]
 }
@@ -329,7 +324,7 @@ func TestRL1ScheduleReplacesItsDeletedQueue(t *testing.T) {
 	for _, overlap := range []string{"allow", "skip"} {
 		withScheduleCluster(t, "2030-01-01T00:00:30Z", func(t *testing.T, c *scheduleCluster) {
 			c.start("every: 1m, overlap: " + overlap + ", queue-settings: {max-attempts: 3}")
-			_, err := c.client.DeleteQueue(t.Context(), broker.Caller{}, "s", true)
+			_, err := c.client.DeleteQueue(t.Context(), access.Caller{}, "s", true)
 			require.NoError(t, err)
 			c.pass(time.Minute)
 			c.requirePending("00:01")

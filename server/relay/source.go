@@ -15,7 +15,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/queuebox/queuebox/internal/retry"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/relay/expr"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -96,12 +97,12 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 		src.consumer = receiver.(Consumer)
 	}
 	if plan, err = c.queues.use(s, "queue", queueSpec{Queue: src.rejectedQueue()}); err == nil && plan.settings == nil {
-		plan.settings = &settingsSpec{Ordering: "skip-dead", DeadRetention: broker.Forever}
+		plan.settings = &settingsSpec{Ordering: "skip-dead", DeadRetention: api.Forever}
 	}
 	return src, err
 }
 
-func (s *Source) rejectedQueue() string { return s.queue + broker.RejectedSuffix }
+func (s *Source) rejectedQueue() string { return s.queue + api.RejectedSuffix }
 
 // MaxBodyBytes returns the size of the largest body that can be stored.
 func (s *Source) MaxBodyBytes() int64 { return s.relay.MaxPayloadBytes }
@@ -110,7 +111,7 @@ func (s *Source) MaxBodyBytes() int64 { return s.relay.MaxPayloadBytes }
 // not full. It returns the number of events that fit, up to limit, or zero if ctx has ended.
 func (s *Source) AwaitRoom(ctx context.Context, limit int) int {
 	for range backoff().Attempts(ctx) {
-		room, err := s.relay.Broker.Room(ctx, s.queue, limit)
+		room, err := s.relay.catalog.Room(ctx, s.queue, limit)
 		if err == nil && room > 0 {
 			return room
 		} else if ctx.Err() == nil {
@@ -213,7 +214,7 @@ func (s *Source) keepConsuming(p phases) {
 func (s *Source) consume(ctx context.Context) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = s.relay.Broker.Recovered(p)
+			err = s.relay.telemetry.Recovered(p)
 		}
 	}()
 	return s.consumer.Consume(ctx, s)
@@ -222,9 +223,9 @@ func (s *Source) consume(ctx context.Context) (err error) {
 // Accept makes one attempt to store a webhook's event, which must have an idempotency key. A nil
 // error means that the event is committed or was filtered out, so it may be acknowledged. A
 // [*Rejection] means that the event is committed to the queue "QUEUE.rejected", so it may be
-// acknowledged too. Any other error is a [*broker.Error], and the webhook's sender should retry.
+// acknowledged too. Any other error is a [*api.Error], and the webhook's sender should retry.
 func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
-	s.relay.Broker.ClearFault(broker.CauseSourceRejecting, s.verification())
+	s.relay.faults.Clear(api.CauseSourceRejecting, s.verification())
 	if err := s.disabledError(); err != nil {
 		s.CountRejection("disabled")
 		return StatusRejected, err
@@ -234,7 +235,7 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 		case s.inflating <- struct{}{}:
 			defer func() { <-s.inflating }()
 		case <-ctx.Done():
-			return StatusRejected, broker.AsError(ctx.Err())
+			return StatusRejected, api.AsError(ctx.Err())
 		}
 	}
 	if events, ok := split(e); ok {
@@ -251,7 +252,7 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 	if status == "" {
 		s.CountRejection(strings.ToLower(string(reasonOf(err))))
 		s.failed(ctx, "cannot store an event", err)
-		return StatusRejected, broker.AsError(err)
+		return StatusRejected, api.AsError(err)
 	}
 	s.countStored(ctx, rejection, status)
 	if rejection != nil {
@@ -271,10 +272,10 @@ func (s *Source) identify(e *Event) {
 }
 
 // enqueueOne makes one attempt to commit m. The status is empty unless m is stored or a duplicate.
-func (s *Source) enqueueOne(ctx context.Context, m *broker.NewMessage) (Status, *Rejection, error) {
-	var res broker.EnqueueResult
-	err := s.withQueues(ctx, []broker.NewMessage{*m}, func(c broker.Caller) (err error) {
-		res, err = s.relay.Broker.EnqueueOne(ctx, c, *m)
+func (s *Source) enqueueOne(ctx context.Context, m *storage.NewMessage) (Status, *Rejection, error) {
+	var res storage.EnqueueResult
+	err := s.withQueues(ctx, []storage.NewMessage{*m}, func(c access.Caller) (err error) {
+		res, err = s.relay.broker.EnqueueOne(ctx, c, *m)
 		return err
 	})
 	if err == nil {
@@ -289,14 +290,14 @@ func (s *Source) enqueueOne(ctx context.Context, m *broker.NewMessage) (Status, 
 // message can never be stored. Both results are empty if err is nil or a retry may succeed.
 func classify(err error) (Status, *Rejection) {
 	switch reasonOf(err) {
-	case broker.ReasonIdempotencyKeyReused:
+	case api.ReasonIdempotencyKeyReused:
 		// The key exists with different content, which happens when a sender changes headers between
 		// retries. The first copy is kept (IN3).
 		return StatusDuplicate, nil
-	case broker.ReasonPayloadTooLarge:
-		return "", &Rejection{CodeTooLarge, broker.AsError(err).Message}
-	case broker.ReasonInvalidArgument:
-		return "", &Rejection{CodeInvalidMessage, broker.AsError(err).Message}
+	case api.ReasonPayloadTooLarge:
+		return "", &Rejection{CodeTooLarge, api.AsError(err).Message}
+	case api.ReasonInvalidArgument:
+		return "", &Rejection{CodeInvalidMessage, api.AsError(err).Message}
 	default:
 		return "", nil
 	}
@@ -312,7 +313,7 @@ func statusOf(e *storage.Enqueued) Status {
 // pending is an event that Store has not committed yet.
 type pending struct {
 	event   *Event
-	message broker.NewMessage
+	message storage.NewMessage
 	// rejection is set if the event cannot be stored in the source's queue. The message field then
 	// holds a record of the rejection, to be stored in the queue "QUEUE.rejected".
 	rejection *Rejection
@@ -338,7 +339,7 @@ func (s *Source) Store(ctx context.Context, events []Event) error {
 			}
 			size += max(len(e.Body), len(batch[len(batch)-1].message.Payload))
 			// Commit before converting more, because a compressed event can grow a thousandfold.
-			if len(batch) == broker.MaxBatchItems || size >= maxBatchBytes {
+			if len(batch) == api.MaxBatchItems || size >= maxBatchBytes {
 				if err := s.enqueue(ctx, batch); err != nil {
 					return err
 				}
@@ -359,13 +360,13 @@ const maxBatchBytes = 4 << 20
 // stores each half separately, recursively, until it has isolated that event.
 func (s *Source) enqueue(ctx context.Context, batch []pending) error {
 	for range backoff().Attempts(ctx) {
-		messages := make([]broker.NewMessage, len(batch))
+		messages := make([]storage.NewMessage, len(batch))
 		for i := range batch {
 			messages[i] = batch[i].message
 		}
-		var res broker.EnqueueResult
-		err := s.withQueues(ctx, messages, func(c broker.Caller) (err error) {
-			res, err = s.relay.Broker.Enqueue(ctx, c, messages)
+		var res storage.EnqueueResult
+		err := s.withQueues(ctx, messages, func(c access.Caller) (err error) {
+			res, err = s.relay.broker.Enqueue(ctx, c, messages)
 			return err
 		})
 		switch status, rejection := classify(err); {
@@ -374,7 +375,7 @@ func (s *Source) enqueue(ctx context.Context, batch []pending) error {
 				s.countStored(ctx, batch[i].rejection, statusOf(&res.Items[i]))
 			}
 			return nil
-		case len(batch) > 1 && (status != "" || rejection != nil || reasonOf(err) == broker.ReasonQueueFull):
+		case len(batch) > 1 && (status != "" || rejection != nil || reasonOf(err) == api.ReasonQueueFull):
 			if err := s.enqueue(ctx, batch[:len(batch)/2]); err != nil {
 				return err
 			}
@@ -402,14 +403,14 @@ func (s *Source) countStored(ctx context.Context, rejection *Rejection, status S
 
 // convert applies the source's expressions to an event. Both results are nil if the filter excludes
 // the event.
-func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) (*broker.NewMessage, *Rejection) {
+func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) (*storage.NewMessage, *Rejection) {
 	in := s.input(e)
-	reject := func(code string, err error) (*broker.NewMessage, *Rejection) {
+	reject := func(code string, err error) (*storage.NewMessage, *Rejection) {
 		return nil, &Rejection{code, s.errorText(err)}
 	}
 
 	if hasType(e.ContentType, batchType) {
-		return reject(CodeInvalidMessage, fmt.Errorf("a CloudEvents batch must be a JSON array of at most %d events", broker.MaxBatchItems))
+		return reject(CodeInvalidMessage, fmt.Errorf("a CloudEvents batch must be a JSON array of at most %d events", api.MaxBatchItems))
 	}
 	if ok, err := s.filter.Bool(in); err != nil {
 		return reject(CodeExpressionFailed, s.filter.failed(err))
@@ -431,7 +432,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	case key == "" && needsKey:
 		return reject(CodeMissingKey, errors.New("the request has no delivery id; send an Idempotency-Key header, or set idempotency-key on the source"))
 	}
-	m := &broker.NewMessage{Queue: s.queue, Delay: s.delay, Metadata: traceOf(in.Headers)}
+	m := &storage.NewMessage{Queue: s.queue, Delay: s.delay, Metadata: traceOf(in.Headers)}
 	topic, err := s.topic.Text(in, in.Topic)
 	if err != nil {
 		return reject(CodeExpressionFailed, s.topic.failed(err))
@@ -443,7 +444,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	if m.Payload, m.ContentType, m.Attributes, err = s.transform.apply(in, countTransformFailure); err != nil {
 		return reject(CodeExpressionFailed, err)
 	}
-	m.OrderingKey = fit(orderingKey, broker.MaxNameBytes)
+	m.OrderingKey = fit(orderingKey, api.MaxNameBytes)
 	if topic != "" {
 		m.Attributes[topicAttribute] = topic
 	}
@@ -453,7 +454,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	m.Metadata[sourceMetadata] = s.name
 	if key != "" {
 		m.IdempotencyKey = s.scopedKey(key)
-		m.Metadata[keyMetadata] = fit(key, broker.MaxNameBytes)
+		m.Metadata[keyMetadata] = fit(key, api.MaxNameBytes)
 	}
 	return m, nil
 }
@@ -461,7 +462,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 // scopedKey prefixes an idempotency key with the source's name, so that the keys of sources that
 // share a queue do not collide (IN3).
 func (s *Source) scopedKey(key string) string {
-	return s.name + ":" + fit(key, broker.MaxNameBytes-len(s.name)-1)
+	return s.name + ":" + fit(key, api.MaxNameBytes-len(s.name)-1)
 }
 
 // fit returns key unchanged if it is valid UTF-8 of at most limit bytes, without ASCII control

@@ -16,12 +16,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func (r *replica) source(name string) *Source {
+func (r *testReplica) source(name string) *Source {
 	sources := r.config.Load().sources
 	return sources[slices.IndexFunc(sources, func(s *Source) bool { return s.name == name })]
 }
@@ -40,7 +40,7 @@ func TestIN1IN3Accept(t *testing.T) {
 sources:
   a: {queue: in, mem: {webhook: true}, filter: body.live, idempotency-key: body.id, transform: body.n}
   b: {queue: in, mem: {webhook: true}, delay: 1m}`
-	withRelay(t, config, func(t *testing.T, r *replica) {
+	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		long := strings.Repeat("x", 300)
 		for i, tt := range []struct{ source, id, body, want string }{
 			{"a", "", `{"live": true, "id": 9007199254740993, "n": 1}`, "stored"},
@@ -75,14 +75,14 @@ sources:
 		require.Equal(t, 2, r.metric("inbox_rejections_total", CodeMissingKey, "a"))
 		require.Equal(t, 1, r.metric("transform_failures_total", "source"))
 
-		r.faults.Inject(faults.Enqueue, faults.Fault{Refuse: true})
+		r.store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
 		_, err := r.source("b").Accept(t.Context(), &Event{DeliveryID: "2"})
-		require.Equal(t, broker.ReasonStorageUnavailable, reasonOf(err))
+		require.Equal(t, api.ReasonStorageUnavailable, reasonOf(err))
 	})
 }
 
 func TestIN1ServesOnlyWebhookSources(t *testing.T) {
-	withRelay(t, `sources: {hook: {mem: {webhook: true}}, consumer: {mem: {}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `sources: {hook: {mem: {webhook: true}}, consumer: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		for request, want := range map[string]int{
 			"POST /inbox/hook": http.StatusAccepted, "GET /inbox/hook": http.StatusMethodNotAllowed,
 			"POST /inbox/consumer": http.StatusNotFound, "POST /inbox/hook/": http.StatusNotFound, "POST /hook": http.StatusNotFound,
@@ -96,7 +96,7 @@ func TestIN1ServesOnlyWebhookSources(t *testing.T) {
 }
 
 func TestIN4RetentionCoversTheDedupWindow(t *testing.T) {
-	withRelay(t, `{sources: {in: {mem: {}}}, destinations: {out: {mem: {}}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `{sources: {in: {mem: {}}}, destinations: {out: {mem: {}}}}`, func(t *testing.T, r *testReplica) {
 		require.Equal(t, 7*24*time.Hour, r.settings("in").CompletedRetention)
 		for config, want := range map[string]string{
 			`sources: {new: {mem: {}, queue-settings: {dead-retention: 1d}}}`: `queue "new" has a dead-retention of 1d`,
@@ -117,7 +117,7 @@ func TestIN4RetentionCoversTheDedupWindow(t *testing.T) {
 }
 
 func TestIN5DefaultKeys(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		cloudEvent := map[string]string{"ce-source": "/shop", "ce-id": "7"}
 		require.NoError(t, r.source("in").Store(t.Context(), []Event{
 			{DeliveryID: "d", Headers: cloudEvent, BrokerID: "b"}, {Headers: cloudEvent, BrokerID: "b"}, {BrokerID: "b"}, {Key: "k"}, {Key: "k"},
@@ -135,7 +135,7 @@ func TestIN6RL6OriginAndTraceReachTheDestination(t *testing.T) {
 sources: {in: {mem: {}, keep-headers: [X-Kept, X-Source, queuebox.source], topic: headers.kind, filter: '!("cookie" in headers)'}}
 routers: {in: {routes: [{to: [middle]}]}, middle: {routes: [{to: [out]}]}}
 destinations: {out: {mem: {}, send-attributes: [x-kept, x-other]}}`
-	withRelay(t, config, func(t *testing.T, r *replica) {
+	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		const trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 		require.NoError(t, r.source("in").Store(t.Context(), []Event{{BrokerID: "7", ContentType: "text/csv", Headers: map[string]string{
 			"x-kept": "1", "x-other": "2", "kind": "paid", "cookie": "c", "x-source": "forged", "queuebox.source": "forged", "traceparent": trace,
@@ -152,12 +152,12 @@ destinations: {out: {mem: {}, send-attributes: [x-kept, x-other]}}`
 }
 
 func TestIN3IN8OneEventDoesNotFailItsBatch(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {}, filter: 'int(topic + "0") == 0'}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `sources: {in: {mem: {}, filter: 'int(topic + "0") == 0'}}`, func(t *testing.T, r *testReplica) {
 		batch := events("a", "large", "b", "reused", "type", "c", "expression", "filtered", "d")
 		batch[1].Body, batch[3].BrokerID, batch[4].ContentType = make([]byte, 1001), "a", "\xff\x00"
 		batch[6].Topic, batch[7].Topic = "\x00"+strings.Repeat("\xff.", 50_000), "1"
 		require.NoError(t, r.source("in").Store(t.Context(), batch))
-		r.faults.Inject(faults.Enqueue, faults.Fault{DropResponse: true, Times: 1})
+		r.store.Inject(faults.Enqueue, faults.Fault{DropResponse: true, Times: 1})
 		require.NoError(t, r.source("in").Store(t.Context(), batch), "a redelivery")
 		require.Equal(t, []string{"a", "b", "c", "d"}, r.payloads("in"))
 		var rejected []string
@@ -172,14 +172,14 @@ func TestIN3IN8OneEventDoesNotFailItsBatch(t *testing.T) {
 }
 
 func TestIN7StoreWaitsForTheDatabaseAndForRoom(t *testing.T) {
-	withRelay(t, `sources: {in: {mem: {}, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *replica) {
-		r.faults.Inject(faults.Enqueue, faults.Fault{Refuse: true})
+	withRelay(t, `sources: {in: {mem: {}, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *testReplica) {
+		r.store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		require.ErrorIs(t, r.source("in").Store(ctx, events("a")), context.DeadlineExceeded)
-		require.Less(t, r.faults.Calls(faults.Enqueue), 50)
+		require.Less(t, r.store.Calls(faults.Enqueue), 50)
 
-		r.faults.Clear(faults.Enqueue)
+		r.store.Clear(faults.Enqueue)
 		stored := make(chan error, 1)
 		go func() { stored <- r.source("in").Store(t.Context(), events("a", "b", "c")) }()
 		advance(10 * time.Second)
@@ -193,7 +193,7 @@ func TestIN7StoreWaitsForTheDatabaseAndForRoom(t *testing.T) {
 }
 
 func TestRL1ConsumerReconnectsWithBackoff(t *testing.T) {
-	withRelay(t, ``, func(t *testing.T, r *replica) {
+	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		var calls atomic.Int32
 		r.consume = func(context.Context, *Source) error {
 			if calls.Add(1) == 2 {
@@ -226,12 +226,12 @@ func FuzzEvent(f *testing.F) {
 		if rejection != nil {
 			m = new(s.rejected(e, rejection).message)
 			require.LessOrEqual(t, len(m.Payload), 10)
-			storable(strings.Join(slices.Collect(maps.Values(m.Attributes)), ""), broker.MaxAttributeBytes-100)
+			storable(strings.Join(slices.Collect(maps.Values(m.Attributes)), ""), api.MaxAttributeBytes-100)
 			if got, truncated := restore(&storage.Message{Payload: m.Payload, Attributes: m.Attributes, IdempotencyKey: m.IdempotencyKey}); truncated == nil {
 				require.Equal(t, e, got)
 			}
 		}
-		storable(m.IdempotencyKey, broker.MaxNameBytes)
-		storable(m.OrderingKey, broker.MaxNameBytes)
+		storable(m.IdempotencyKey, api.MaxNameBytes)
+		storable(m.OrderingKey, api.MaxNameBytes)
 	})
 }

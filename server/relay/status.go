@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
 )
 
 // Kind identifies a stage of the relay as a source, router, destination or schedule.
@@ -57,8 +57,8 @@ func (r *Relay) Configured() bool { return len(r.config.Load().queues) > 0 }
 
 // Status describes the relay's stages on this replica. It includes a stage only if the caller has
 // the observer role on that stage's queue. It does not query the database.
-func (r *Relay) Status(ctx context.Context, c broker.Caller) ([]StageStatus, error) {
-	observable, err := r.Broker.Observable(ctx, c)
+func (r *Relay) Status(ctx context.Context, c access.Caller) ([]StageStatus, error) {
+	observable, err := r.access.Observable(ctx, c)
 	if err != nil {
 		return nil, err
 	}

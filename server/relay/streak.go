@@ -8,7 +8,8 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -35,9 +36,9 @@ func (d *destination) reportFailures(ctx context.Context) {
 	found, streaks := d.failing()
 	for i, s := range streaks {
 		// Another replica may have delivered the message, and then this one has nothing left to try.
-		m, err := d.relay.Broker.GetMessage(ctx, d.caller(), d.queue, wireid.Message(s.message), false)
-		ended := !m.FinishTime.IsZero() || reasonOf(err) == broker.ReasonMessageNotFound
-		if m.State == storage.StateCompleted || ended && d.now().Sub(s.last) > broker.FaultGrace {
+		m, err := d.relay.admin.GetMessage(ctx, d.caller(), d.queue, wireid.Message(s.message), false)
+		ended := !m.FinishTime.IsZero() || reasonOf(err) == api.ReasonMessageNotFound
+		if m.State == storage.StateCompleted || ended && d.now().Sub(s.last) > fault.UsualGrace {
 			d.forget(found[i], s)
 			continue
 		}
@@ -46,14 +47,14 @@ func (d *destination) reportFailures(ctx context.Context) {
 			what = "Deliveries to %q are failing for " + strconv.Itoa(len(found)-i) + " of its addresses or groups."
 		}
 		// The error can contain a response body, so quote it and limit its length.
-		d.raise(broker.Fault{
-			Cause:       broker.CauseDestinationFailing,
+		d.raise(fault.Fault{
+			Cause:       api.CauseDestinationFailing,
 			Age:         d.now().Sub(s.first),
 			Description: fmt.Sprintf(what+" Last error, for message %s: %.200q.", d.name, wireid.Message(s.message), s.text),
 		})
 		return
 	}
-	d.clear(broker.CauseDestinationFailing)
+	d.clear(api.CauseDestinationFailing)
 }
 
 // failing returns the lanes that have failed or throttled every send for too long to be a passing
@@ -63,7 +64,7 @@ func (g *gate) failing() (found []*lane, streaks []streak) {
 	defer g.mu.Unlock()
 	now := g.now()
 	for _, l := range append([]*lane{&g.all}, g.lanes.Values()...) {
-		grace := broker.FaultGrace
+		grace := fault.UsualGrace
 		if l.circuit.open() {
 			grace /= 2
 		}

@@ -11,7 +11,6 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -58,7 +57,7 @@ func (t *Trace) receive(s *Source, e *Event) {
 }
 
 // TraceMessage describes what would happen to m after it is enqueued in m.Queue.
-func (c *Config) TraceMessage(m *broker.NewMessage) (*Trace, error) {
+func (c *Config) TraceMessage(m *storage.NewMessage) (*Trace, error) {
 	if plan := c.queues[m.Queue]; plan == nil || plan.consumer == "" {
 		return nil, fmt.Errorf("no router or destination consumes queue %q", m.Queue)
 	}
@@ -69,7 +68,7 @@ func (c *Config) TraceMessage(m *broker.NewMessage) (*Trace, error) {
 
 // follow traces n through the router or destination, if any, that consumes n.Queue. The recursion
 // through route terminates because a valid configuration has no cycle of routers.
-func (t *Trace) follow(depth int, n *broker.NewMessage) {
+func (t *Trace) follow(depth int, n *storage.NewMessage) {
 	m := &storage.Message{
 		Payload: n.Payload, ContentType: n.ContentType, Attributes: n.Attributes, Metadata: n.Metadata,
 		IdempotencyKey: n.IdempotencyKey, OrderingKey: n.OrderingKey, GroupKey: n.GroupKey, Attempt: 1, CreateTime: time.Unix(0, 0),

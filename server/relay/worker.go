@@ -11,7 +11,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/queuebox/queuebox/internal/retry"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -20,7 +22,7 @@ const (
 	claimWait = 20 * time.Second
 	// maxConcurrency limits the concurrency option of a router or destination, so that one Renew call
 	// can cover all of the messages that its worker is processing.
-	maxConcurrency = broker.MaxBatchItems
+	maxConcurrency = api.MaxBatchItems
 )
 
 // Causes with which a worker cancels a handler's context.
@@ -66,7 +68,7 @@ type worker struct {
 
 // job is the processing of one claimed message.
 type job struct {
-	claim  broker.ClaimRef
+	claim  api.ClaimRef
 	cancel context.CancelCauseFunc
 	// expiry cancels the job at the earliest time that its lease could end. It is a local timer, so
 	// it fires even if the database is unreachable (K2).
@@ -119,8 +121,8 @@ func (w *worker) claim(ctx context.Context) error {
 		}
 	}
 	w.handler.ready(ctx)
-	res, err := w.relay.Broker.Claim(ctx, w.caller(), broker.ClaimRequest{
-		Queue: w.queue, MaxMessages: w.free(), Wait: claimWait, WorkerID: broker.RelayWorkerPrefix + string(w.kind) + "/" + w.name,
+	res, err := w.relay.broker.Claim(ctx, w.caller(), broker.ClaimRequest{
+		Queue: w.queue, MaxMessages: w.free(), Wait: claimWait, WorkerID: api.RelayWorkerPrefix + string(w.kind) + "/" + w.name,
 	})
 	switch {
 	case err != nil:
@@ -149,7 +151,7 @@ func (w *worker) claim(ctx context.Context) error {
 func (w *worker) start(m *storage.Claimed, remaining time.Duration) {
 	w.lineage.busy.Add(1)
 	ctx, cancel := context.WithCancelCause(w.work)
-	j := &job{claim: broker.RefOf(*m), cancel: cancel, done: make(chan struct{})}
+	j := &job{claim: api.RefOf(*m), cancel: cancel, done: make(chan struct{})}
 	j.expiry = time.AfterFunc(remaining, func() { w.lose(j) })
 	w.mu.Lock()
 	previous := w.jobs[m.Message.Ref]
@@ -220,7 +222,7 @@ func (w *worker) process(ctx context.Context, j *job, m *storage.Claimed) {
 func (w *worker) handle(ctx context.Context, m *storage.Claimed) (s broker.Settlement) {
 	defer func() {
 		if p := recover(); p != nil {
-			err := w.relay.Broker.Recovered(p)
+			err := w.relay.telemetry.Recovered(p)
 			w.failed(ctx, "internal error", err)
 			s = broker.Settlement{Action: storage.ActionRetry, Error: "internal error in the relay; see the server's log"}
 		}
@@ -239,20 +241,20 @@ func (w *worker) settleJob(j *job, s broker.Settlement) bool {
 		s.Queue = w.queue
 		s.Claim = j.claim
 		var res storage.Settled
-		err := w.withQueues(w.settle, s.FollowUps, func(c broker.Caller) (err error) {
-			res, _, err = w.relay.Broker.SettleOne(w.settle, c, s)
+		err := w.withQueues(w.settle, s.FollowUps, func(c access.Caller) (err error) {
+			res, _, err = w.relay.broker.SettleOne(w.settle, c, s)
 			return err
 		})
 		switch reason := reasonOf(err); {
 		case err == nil:
 			w.handler.settled(&s, res.Outcome)
 			return true
-		case reason == broker.ReasonClaimLost, reason == broker.ReasonClaimSettled, reason == broker.ReasonMessageNotFound:
+		case reason == api.ReasonClaimLost, reason == api.ReasonClaimSettled, reason == api.ReasonMessageNotFound:
 			return false
-		case len(s.FollowUps) > 0 && (reason == broker.ReasonInvalidArgument || reason == broker.ReasonPayloadTooLarge):
-			s = w.deadLetter(CodeInvalidMessage, errors.New(broker.AsError(err).Message))
-		case len(s.FollowUps) > 0 && reason == broker.ReasonQueueNotFound:
-			s = broker.Settlement{Action: storage.ActionRetry, Error: broker.AsError(err).Message}
+		case len(s.FollowUps) > 0 && (reason == api.ReasonInvalidArgument || reason == api.ReasonPayloadTooLarge):
+			s = w.deadLetter(CodeInvalidMessage, errors.New(api.AsError(err).Message))
+		case len(s.FollowUps) > 0 && reason == api.ReasonQueueNotFound:
+			s = broker.Settlement{Action: storage.ActionRetry, Error: api.AsError(err).Message}
 		default:
 			w.failed(w.settle, "settlement failed", err)
 		}
@@ -294,7 +296,7 @@ func (w *worker) renew(ctx context.Context) error {
 	for i, j := range jobs {
 		renewals[i].Claim = j.claim
 	}
-	res, err := w.relay.Broker.Renew(ctx, w.caller(), w.queue, renewals)
+	res, err := w.relay.broker.Renew(ctx, w.caller(), w.queue, renewals)
 	if err != nil {
 		return err
 	}
@@ -310,9 +312,9 @@ func (w *worker) renew(ctx context.Context) error {
 			if item.CancelRequested {
 				j.cancel(errCancelled)
 			}
-		case slices.Contains([]broker.Reason{broker.ReasonClaimLost, broker.ReasonMessageNotFound}, reasonOf(item.Err)):
+		case slices.Contains([]api.Reason{api.ReasonClaimLost, api.ReasonMessageNotFound}, reasonOf(item.Err)):
 			w.lose(j)
-		case reasonOf(item.Err) != broker.ReasonClaimSettled:
+		case reasonOf(item.Err) != api.ReasonClaimSettled:
 			// Report the error so that the caller retries. ReasonClaimSettled is excluded because it
 			// only means that the job was settled while the renewal was in progress (S12).
 			err = item.Err
@@ -324,11 +326,11 @@ func (w *worker) renew(ctx context.Context) error {
 // caller returns the identity with which s calls the broker. Each source, router and destination
 // has its own FairnessKey, so a busy one cannot starve the others. Each has at most one
 // waiting claim, which is not counted, because idle stages could use up the relay's share of waiters.
-func (s *stage) caller() broker.Caller {
+func (s *stage) caller() access.Caller {
 	c := s.relay.caller
 	c.FairnessKey = s
 	c.UncountedClaims = true
-	c.Peer = &broker.Peer{UserAgent: s.agent}
+	c.Peer = &access.Peer{UserAgent: s.agent}
 	return c
 }
 

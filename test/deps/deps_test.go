@@ -86,7 +86,9 @@ func drivers() []string {
 }
 
 func TestServerImportsNoBackend(t *testing.T) {
-	packages := slices.DeleteFunc(list(t, "./server/..."), func(p pkg) bool { return p.ImportPath == ours("server/servertest") })
+	packages := slices.DeleteFunc(list(t, "./server/..."), func(p pkg) bool {
+		return within(p.ImportPath, ours("server/servertest"), ours("server/internal/replica/replicatest"))
+	})
 	requireNone(t, packages, "the server must use only the storage interfaces",
 		append(drivers(), ours("storage/backends"), ours("storage/postgres"), ours("storage/sqlite"),
 			ours("storage/mysql"), ours("storage/mssql"), ours("storage/mongodb"), ours("storage/internal/sqlengine"))...)
@@ -173,7 +175,7 @@ func TestBinariesExcludeTestCode(t *testing.T) {
 	require.NotEmpty(t, binaries)
 	requireNone(t, binaries, "test code must not be linked into a binary",
 		ours("storage/storagetest"), ours("test/testutil/faults"), ours("test/testutil/testdb"), ours("test/e2e"),
-		ours("test/testutil/proxy"), ours("server/servertest"), "github.com/stretchr/testify", "pgregory.net/rapid", "go.uber.org/goleak",
+		ours("test/testutil/proxy"), ours("server/servertest"), ours("server/internal/replica/replicatest"), "github.com/stretchr/testify", "pgregory.net/rapid", "go.uber.org/goleak",
 		"github.com/cloudevents")
 }
 
@@ -189,11 +191,52 @@ func TestComparisonBenchmarkIsASeparateModule(t *testing.T) {
 	require.NotContains(t, string(text), "riverqueue")
 }
 
-func TestBrokerIsIndependentOfTransports(t *testing.T) {
-	requireNone(t, list(t, "./server/broker"), "transport types belong in grpcapi", "google.golang.org/grpc", "connectrpc.com/connect", ours("gen"))
-	// Among the broker's dependencies, only the Prometheus client may import protobuf, which it
-	// needs for its own data model.
-	for _, p := range list(t, "-deps", "./server/broker") {
+// layers lists the packages of a replica, lowest first. A package and its subpackages may import only
+// the rows above its own.
+var layers = [][]string{
+	{"api"},
+	{"store"},
+	{"telemetry"},
+	{"access"},
+	{"catalog"},
+	{"broker"},
+	{"admin", "schedule"},
+	{"diagnosis"},
+	{"replica"},
+}
+
+func TestLayersImportOnlyLowerLayers(t *testing.T) {
+	allowed := []string{ours("server/auth"), ours("server/options")}
+	for _, row := range layers {
+		var dirs []string
+		for _, name := range row {
+			dir := ours("server/internal/" + name)
+			dirs = append(dirs, dir)
+			for _, p := range list(t, "./server/internal/"+name+"/...") {
+				for _, imported := range p.Deps {
+					if within(imported, ours("server")) && !within(imported, dir) {
+						require.True(t, within(imported, allowed...), "%s depends on %s, which is not a lower layer", p.ImportPath, imported)
+					}
+				}
+			}
+		}
+		allowed = append(allowed, dirs...)
+	}
+}
+
+func TestEveryInternalPackageIsALayerOrATransport(t *testing.T) {
+	known := slices.Concat(append(layers, []string{"compression", "connlimit", "console", "grpcapi", "httpapi"})...)
+	for _, p := range list(t, "./server/internal/...") {
+		name, _, _ := strings.Cut(strings.TrimPrefix(p.ImportPath, ours("server/internal/")), "/")
+		require.Contains(t, known, name, "add %s to the layers", p.ImportPath)
+	}
+}
+
+func TestLayersAreIndependentOfTransports(t *testing.T) {
+	const top = "./server/internal/replica"
+	requireNone(t, list(t, top), "transport types belong in grpcapi", "google.golang.org/grpc", "connectrpc.com/connect", ours("gen"))
+	// Only the Prometheus client may import protobuf, which it needs for its own data model.
+	for _, p := range list(t, "-deps", top) {
 		if within(p.ImportPath, "github.com/prometheus", "google.golang.org/protobuf") {
 			continue
 		}
@@ -201,16 +244,17 @@ func TestBrokerIsIndependentOfTransports(t *testing.T) {
 			require.False(t, within(imported, "google.golang.org/protobuf"), "%s imports %s", p.ImportPath, imported)
 		}
 	}
-	// Package connlimit is part of the gRPC transport. It must not provide a way around the broker.
+}
+
+// A transport that used the store or the catalog would bypass authorization.
+func TestTransportsOnlyConvert(t *testing.T) {
 	requireNone(t, list(t, "./server/internal/connlimit"), "connlimit only manages connections", ours("server"), ours("storage"))
 	for _, imported := range list(t, "./server/internal/grpcapi")[0].Imports {
-		if imported == ours("server/internal/connlimit") {
-			continue
-		}
-		require.False(t, within(imported, ours("server/internal")), "grpcapi bypasses the broker by importing %s", imported)
+		below := within(imported, ours("server/internal/store"), ours("server/internal/catalog"))
+		require.False(t, below, "grpcapi bypasses the operations by importing %s", imported)
 	}
 	for _, imported := range list(t, "./server/internal/httpapi")[0].Imports {
-		if imported != ours("server/internal/grpcapi") {
+		if !within(imported, ours("server/internal/grpcapi"), ours("server/internal/api"), ours("server/internal/access")) {
 			require.False(t, within(imported, ours("server/internal"), ours("storage")), "httpapi bypasses the gateway by importing %s", imported)
 		}
 	}

@@ -15,9 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// notYetPlain matches the production files and directories that are exempt from the rules.
-var notYetPlain = []string{"server/broker/*.go", "storage/postgres"}
-
 // TestProductionCodeIsPlain checks that the production code of every module has one action per line.
 func TestProductionCodeIsPlain(t *testing.T) {
 	t.Parallel()
@@ -77,8 +74,7 @@ func exempt(name string) bool {
 		})
 	}
 	return matches(path.Base(name), "*_test.go", ".?*", "testdata", "node_modules") ||
-		matches(name, "test", "storage/storagetest") ||
-		matches(name, notYetPlain...)
+		matches(name, "test", "storage/storagetest")
 }
 
 // violations describes each place where a hand-written file breaks a rule.

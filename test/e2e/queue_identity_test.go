@@ -1,15 +1,17 @@
 package e2e
 
 import (
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/queuebox/queuebox/server/broker"
-	"github.com/queuebox/queuebox/storage"
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/servertest"
 	"github.com/queuebox/queuebox/storage/postgres"
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
 	"github.com/queuebox/queuebox/test/testutil/need"
@@ -18,7 +20,7 @@ import (
 
 // A replica keeps running while its database is replaced by a copy that predates its queues.
 func TestI1_QueueNamesSurviveRestore(t *testing.T) {
-	ctx, anyone := t.Context(), broker.Caller{}
+	ctx := t.Context()
 	need.Engine(t, EnginePostgres)
 	db := dbserver.StartPostgres(t, dbserver.Options{})
 	forwarder, url := proxy.ForURL(t, db.CreateDatabase("app"))
@@ -27,16 +29,13 @@ func TestI1_QueueNamesSurviveRestore(t *testing.T) {
 	backup := db.Clone(t)
 	store, err := postgres.Open(ctx, postgres.Config{URL: url})
 	require.NoError(t, err)
-	cfg := broker.DefaultConfig()
+	t.Cleanup(func() { require.NoError(t, store.Close()) })
+	cfg := server.DefaultConfig()
 	cfg.Store = store
-	b, err := broker.New(cfg)
+	addr, _ := servertest.Serve(t, cfg, servertest.AnyPort)
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
-	var wg sync.WaitGroup
-	wg.Go(func() { b.Run(ctx) })
-	t.Cleanup(func() {
-		wg.Wait()
-		require.NoError(t, store.Close())
-	})
+	t.Cleanup(func() { require.NoError(t, conn.Close()) })
 	backup.Start()
 	// Every call is retried, because pooled connections break at the switch.
 	retry := func(call func() error) {
@@ -45,7 +44,7 @@ func TestI1_QueueNamesSurviveRestore(t *testing.T) {
 	}
 	enqueue := func(queue string) {
 		retry(func() error {
-			_, err := b.EnqueueOne(ctx, anyone, broker.NewMessage{Queue: queue, Payload: []byte(queue), IdempotencyKey: queue})
+			_, err := queueboxv1.NewProducerServiceClient(conn).Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: queue, Payload: []byte(queue), IdempotencyKey: queue})
 			return err
 		})
 	}
@@ -59,12 +58,12 @@ func TestI1_QueueNamesSurviveRestore(t *testing.T) {
 		enqueue(queue)
 	}
 	for _, queue := range queues {
-		var ms []storage.Message
+		var page *queueboxv1.ListMessagesResponse
 		retry(func() (err error) {
-			ms, _, err = b.ListMessages(ctx, anyone, broker.ListRequest{Queue: queue, IncludePayload: true})
+			page, err = queueboxv1.NewAdminServiceClient(conn).ListMessages(ctx, &queueboxv1.ListMessagesRequest{Queue: queue, IncludePayload: true})
 			return err
 		})
-		require.Len(t, ms, 1, queue)
-		require.Equal(t, queue, string(ms[0].Payload))
+		require.Len(t, page.GetMessages(), 1, queue)
+		require.Equal(t, queue, string(page.GetMessages()[0].GetPayload()))
 	}
 }

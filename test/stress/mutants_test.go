@@ -48,14 +48,14 @@ var mutants = []struct {
 	}},
 	{"queue ids are cached counters", WrongQueue, physicalRestore, []edit{
 		{queryDir + "queue.sql", ":queue_id::bigint, :queue_id", "(SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue), :queue_id::bigint"},
-		{"server/broker/catalog.go", "catalogTTL = time.Second", "catalogTTL = time.Hour"},
+		{"server/internal/catalog/catalog.go", "catalogTTL = time.Second", "catalogTTL = time.Hour"},
 	}},
 	{"commits are not flushed", LostWrite, databaseKill, []edit{
 		{"storage/postgres/session.go", "set_config('jit', 'off', false)", "set_config('jit', 'off', false), set_config('synchronous_commit', 'off', false)"},
 		{"storage/postgres/checks.sql", "'full_page_writes', 'synchronous_commit')", "'full_page_writes')"},
 	}},
 	{"requests do not wait for committed transactions", OutOfOrder, serverKill, []edit{
-		{"server/broker/ingest.go", "e.ingestAll(ctx, storage.IncomingFilter{Keys: keys}, timeout)", "nil"},
+		{"server/internal/broker/ingest.go", "b.ingestAll(ctx, storage.IncomingFilter{Keys: keys}, timeout)", "nil"},
 	}},
 	{"expired leases are not claimed again", NoProgress, serverKill, []edit{
 		{queryDir + "claim.sql", "m.lease_end <= clock_timestamp()", "false"},

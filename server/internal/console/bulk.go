@@ -11,7 +11,9 @@ import (
 
 	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -35,48 +37,48 @@ type bulkOp struct {
 	role auth.Role
 	// states lists the states that the operation accepts. The first is the default.
 	states []string
-	run    func(context.Context, *broker.Broker, broker.Caller, broker.BulkRequest) (broker.BulkResult, error)
+	run    func(context.Context, *console, access.Caller, admin.BulkRequest) (admin.BulkResult, error)
 }
 
 func bulkOps() []bulkOp {
 	return []bulkOp{{
 		Name: "run-now", Verb: "Run now", role: auth.Operator, Question: "Run %s now", Result: "Made %s ready", states: []string{"pending"},
 		Effect: "Delayed messages become ready immediately.",
-		run: func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (broker.BulkResult, error) {
-			res, err := b.Reschedule(ctx, c, broker.RescheduleRequest{BulkRequest: r})
+		run: func(ctx context.Context, con *console, c access.Caller, r admin.BulkRequest) (admin.BulkResult, error) {
+			res, err := con.Admin.Reschedule(ctx, c, admin.RescheduleRequest{BulkRequest: r})
 			return res.BulkResult, err
 		},
 	}, {
 		Name: "redrive", Verb: "Redrive", role: auth.Operator, Question: "Redrive %s", Result: "Returned %s to the queue", states: []string{"dead"},
 		Effect: "The messages return to the queue with a new set of attempts.",
-		run: func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (broker.BulkResult, error) {
-			return b.Redrive(ctx, c, broker.RedriveRequest{BulkRequest: r})
+		run: func(ctx context.Context, con *console, c access.Caller, r admin.BulkRequest) (admin.BulkResult, error) {
+			return con.Admin.Redrive(ctx, c, admin.RedriveRequest{BulkRequest: r})
 		},
 	}, {
 		Name: "replay", Verb: "Replay", role: auth.Admin, Question: "Replay %s", Result: "Replayed %s", states: []string{"completed"},
 		Effect: "A copy of each message joins the end of the queue with a new id, and is processed again. Starting another replay creates more copies.",
-		run: func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (broker.BulkResult, error) {
-			return b.Replay(ctx, c, r)
+		run: func(ctx context.Context, con *console, c access.Caller, r admin.BulkRequest) (admin.BulkResult, error) {
+			return con.Admin.Replay(ctx, c, r)
 		},
 	}, {
 		Name: "revoke", Verb: "Revoke", role: auth.Operator, Question: "Revoke the claim on %s", Result: "Revoked the claim on %s", states: []string{"processing"},
 		Effect: "The worker loses its claim and the attempt counts as failed. Its handler may still be running when another worker starts.",
-		run: oneByOne(func(ctx context.Context, b *broker.Broker, c broker.Caller, queue, id string) (bool, error) {
-			_, err := b.RevokeClaim(ctx, c, queue, id, false)
+		run: oneByOne(func(ctx context.Context, con *console, c access.Caller, queue, id string) (bool, error) {
+			_, err := con.Broker.RevokeClaim(ctx, c, queue, id, false)
 			return err == nil, err
 		}),
 	}, {
 		Name: "cancel", Verb: "Cancel", role: auth.Admin, Question: "Cancel %s", Result: "Cancelled %s", states: []string{"pending", "processing"}, Destructive: true,
 		Effect: "A pending message is never delivered. A running message's worker is asked to stop, but can still complete it. This cannot be undone.",
-		run: oneByOne(func(ctx context.Context, b *broker.Broker, c broker.Caller, queue, id string) (bool, error) {
-			res, err := b.Cancel(ctx, c, broker.CancelRequest{Queue: queue, MessageID: id})
+		run: oneByOne(func(ctx context.Context, con *console, c access.Caller, queue, id string) (bool, error) {
+			res, err := con.Broker.Cancel(ctx, c, api.Target{Queue: queue, MessageID: id})
 			return err == nil && res.State != storage.StateCompleted && res.State != storage.StateDead, err
 		}),
 	}, {
 		Name: "purge", Verb: "Purge", role: auth.Admin, Question: "Purge %s", Result: "Purged %s", states: []string{"dead", "pending", "completed", "cancelled"}, Destructive: true,
 		Effect: "The messages and their payloads are deleted. This cannot be undone.",
-		run: func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (broker.BulkResult, error) {
-			return b.Purge(ctx, c, r)
+		run: func(ctx context.Context, con *console, c access.Caller, r admin.BulkRequest) (admin.BulkResult, error) {
+			return con.Admin.Purge(ctx, c, r)
 		},
 	}}
 }
@@ -100,12 +102,12 @@ func (r *request) opsFor(state string) []bulkOp {
 
 // oneByOne turns an operation on a single message into a bulk operation. The bulk operation skips a
 // message if apply reports that the message no longer exists or is in the wrong state.
-func oneByOne(apply func(_ context.Context, _ *broker.Broker, _ broker.Caller, queue, id string) (changed bool, _ error),
-) func(context.Context, *broker.Broker, broker.Caller, broker.BulkRequest) (broker.BulkResult, error) {
-	return func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (res broker.BulkResult, _ error) {
-		list := broker.ListRequest{Queue: r.Queue, Filter: r.Filter, Page: broker.Page{Size: 1000}}
+func oneByOne(apply func(_ context.Context, _ *console, _ access.Caller, queue, id string) (changed bool, _ error),
+) func(context.Context, *console, access.Caller, admin.BulkRequest) (admin.BulkResult, error) {
+	return func(ctx context.Context, con *console, c access.Caller, r admin.BulkRequest) (res admin.BulkResult, _ error) {
+		list := admin.ListRequest{Queue: r.Queue, Filter: r.Filter, Page: api.Page{Size: 1000}}
 		for {
-			messages, next, err := b.ListMessages(ctx, c, list)
+			messages, next, err := con.Admin.ListMessages(ctx, c, list)
 			if err != nil {
 				return res, err
 			}
@@ -118,11 +120,11 @@ func oneByOne(apply func(_ context.Context, _ *broker.Broker, _ broker.Caller, q
 					res.Count++
 					continue
 				}
-				changed, err := apply(ctx, b, c, r.Queue, wireid.Message(messages[i].Ref))
+				changed, err := apply(ctx, con, c, r.Queue, wireid.Message(messages[i].Ref))
 				if changed {
 					res.Count++
 					r.Progress(res.Count)
-				} else if err != nil && !slices.Contains([]broker.Reason{broker.ReasonMessageState, broker.ReasonMessageNotFound}, broker.AsError(err).Reason) {
+				} else if err != nil && !slices.Contains([]api.Reason{api.ReasonMessageState, api.ReasonMessageNotFound}, api.AsError(err).Reason) {
 					return res, err
 				}
 			}
@@ -149,16 +151,16 @@ type bulkPage struct {
 	ResumeToken string
 }
 
-func parseBulk(r *request) (page bulkPage, req broker.BulkRequest, err error) {
+func parseBulk(r *request) (page bulkPage, req admin.BulkRequest, err error) {
 	if page.Op = findOp(r.Param("op")); page.Op.Name == "" {
-		return page, req, broker.InvalidField(broker.ReasonInvalidArgument, "op", "is %q, which is not a bulk operation", r.Param("op"))
+		return page, req, api.InvalidField(api.ReasonInvalidArgument, "op", "is %q, which is not a bulk operation", r.Param("op"))
 	}
 	if !r.http.Form.Has("state") {
 		r.http.Form.Set("state", page.Op.states[0])
 	}
 	page.State = r.Param("state")
 	if !slices.Contains(page.Op.states, page.State) {
-		return page, req, broker.InvalidField(broker.ReasonInvalidArgument, "state", "is %q; %s applies only to these states: %v", page.State, page.Op.Name, page.Op.states)
+		return page, req, api.InvalidField(api.ReasonInvalidArgument, "state", "is %q; %s applies only to these states: %v", page.State, page.Op.Name, page.Op.states)
 	}
 	req.Queue = r.Queue
 	req.ResumeToken = r.Param("resume")
@@ -174,7 +176,7 @@ func (c *console) previewBulk(r *request) error {
 		return err
 	}
 	if req.Filter.MaxCreateTime.IsZero() && len(req.Filter.MessageIDs) == 0 {
-		info, err := c.Broker.Info(r.ctx, r.caller)
+		info, err := c.Admin.Info(r.ctx, r.caller)
 		if err != nil {
 			return err
 		}
@@ -184,7 +186,7 @@ func (c *console) previewBulk(r *request) error {
 		r.http.Form.Set("before", req.Filter.MaxCreateTime.UTC().Format(time.RFC3339Nano))
 	}
 	req.DryRun = true
-	res, err := page.Op.run(r.ctx, c.Broker, r.caller, req)
+	res, err := page.Op.run(r.ctx, c, r.caller, req)
 	if err != nil {
 		return err
 	}
@@ -206,7 +208,7 @@ func (c *console) runBulk(r *request) error {
 		return err
 	}
 	if page.Total, err = strconv.ParseInt(r.Param("count"), 10, 64); err != nil || page.Total < 1 {
-		return broker.InvalidField(broker.ReasonInvalidArgument, "count", "is %q; use the count of a dry run", r.Param("count"))
+		return api.InvalidField(api.ReasonInvalidArgument, "count", "is %q; use the count of a dry run", r.Param("count"))
 	}
 	html, err := c.execute(r, "bulk-run", "layout", &page)
 	if err != nil {
@@ -233,7 +235,7 @@ func (c *console) runBulk(r *request) error {
 			send("step")
 		}
 	}
-	res, err := page.Op.run(r.ctx, c.Broker, r.caller, req)
+	res, err := page.Op.run(r.ctx, c, r.caller, req)
 	if err != nil && !started {
 		return err // nothing has been written, so the response can still have an error status
 	}

@@ -9,18 +9,22 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
 	"github.com/queuebox/queuebox/storage"
 )
 
-func testReplay(t *testing.T, b *broker.Broker, h http.Handler) {
+func testReplay(t *testing.T, b *replicatest.Replica, h http.Handler) {
 	t.Helper()
 	ctx := t.Context()
-	_, err := b.EnqueueOne(ctx, broker.Caller{}, broker.NewMessage{Queue: "done"})
+	_, err := b.EnqueueOne(ctx, access.Caller{}, storage.NewMessage{Queue: "done"})
 	require.NoError(t, err)
-	res, err := b.Claim(ctx, broker.Caller{}, broker.ClaimRequest{Queue: "done"})
+	res, err := b.Claim(ctx, access.Caller{}, broker.ClaimRequest{Queue: "done"})
 	require.NoError(t, err)
-	_, _, err = b.SettleOne(ctx, broker.Caller{}, broker.Settlement{Queue: "done", Claim: broker.RefOf(res.Messages[0]), Action: storage.ActionComplete})
+	_, _, err = b.SettleOne(ctx, access.Caller{}, broker.Settlement{Queue: "done", Claim: api.RefOf(res.Messages[0]), Action: storage.ActionComplete})
 	require.NoError(t, err)
 	send := func(method, target string) string {
 		w := httptest.NewRecorder()
@@ -33,7 +37,7 @@ func testReplay(t *testing.T, b *broker.Broker, h http.Handler) {
 	for range 2 {
 		require.Contains(t, send("POST", html.UnescapeString(confirm)), "Replayed 1 message.")
 	}
-	ms, _, err := b.ListMessages(ctx, broker.Caller{}, broker.ListRequest{Queue: "done"})
+	ms, _, err := b.ListMessages(ctx, access.Caller{}, admin.ListRequest{Queue: "done"})
 	require.NoError(t, err)
 	require.Len(t, ms, 2)
 }

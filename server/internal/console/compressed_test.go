@@ -10,7 +10,8 @@ import (
 
 	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/storage"
 )
 
 func TestACompressedPayloadIsShownDecompressed(t *testing.T) {
@@ -20,7 +21,7 @@ func TestACompressedPayloadIsShownDecompressed(t *testing.T) {
 		w := gzip.NewWriter(&zipped)
 		_, _ = w.Write([]byte(text))
 		require.NoError(t, w.Close())
-		res, err := c.cfg.Broker.EnqueueOne(t.Context(), broker.Caller{}, broker.NewMessage{
+		res, err := c.cfg.Broker.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{
 			Queue: "q", Payload: zipped.Bytes(), Attributes: map[string]string{"content-encoding": "gzip"},
 		})
 		require.NoError(t, err)

@@ -19,8 +19,13 @@ import (
 
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/schedule"
 	"github.com/queuebox/queuebox/server/relay"
 )
 
@@ -37,19 +42,24 @@ const maxFormBytes = 256 << 10
 
 // Config configures the console. All fields except Authenticator, Admit and ReadOnly are required.
 type Config struct {
-	Broker  *broker.Broker
-	Monitor *monitor.Monitor
-	Relay   *relay.Relay
+	Access    *access.Control
+	Broker    *broker.Broker
+	Admin     *admin.Admin
+	Scheduler *schedule.Scheduler
+	Diagnoser *diagnosis.Diagnoser
+	Sessions  *Sessions
+	Monitor   *monitor.Monitor
+	Relay     *relay.Relay
 	// Authenticator signs users in. It may be nil if authentication is disabled.
 	Authenticator *authn.Authenticator
 	// Authenticate verifies a request's Authorization header or client certificate. It returns a
 	// Caller without a principal if authentication is disabled.
-	Authenticate func(*http.Request) (broker.Caller, error)
+	Authenticate func(*http.Request) (access.Caller, error)
 	// Admit, if set, accounts a request to its signed-in user before its form is read, and may delay or
 	// refuse it.
 	Admit func(r *http.Request, user *auth.Principal, readsPayloads bool) error
 	// Report logs an error and returns its HTTP status and the details that a client may see.
-	Report func(context.Context, error) (int, *broker.Error)
+	Report func(context.Context, error) (int, *api.Error)
 	// NotReady returns the reason why the server is not ready, or "" if it is ready.
 	NotReady func() string
 	// ReadOnly prevents all changes through the console. The admin and operator roles are treated as the
@@ -133,7 +143,7 @@ type request struct {
 	w      http.ResponseWriter
 	http   *http.Request
 	ctx    context.Context //nolint:containedctx // the context of this request
-	caller broker.Caller
+	caller access.Caller
 	// origin is the console's configured address during a single sign-on.
 	origin string
 
@@ -151,7 +161,7 @@ type request struct {
 	Page string
 	Data any
 	// Error is shown above a form that was rejected.
-	Error *broker.Error
+	Error *api.Error
 }
 
 // Param returns a query parameter or a submitted form field.
@@ -240,22 +250,22 @@ func (c *console) admit(r *request) error {
 		}
 	}
 	err := r.http.ParseForm()
-	if _, refused := errors.AsType[*broker.Error](err); err == nil || refused {
+	if _, refused := errors.AsType[*api.Error](err); err == nil || refused {
 		return err
 	}
-	return broker.InvalidField(broker.ReasonInvalidArgument, "form", "is malformed or larger than %d KiB", maxFormBytes>>10)
+	return api.InvalidField(api.ReasonInvalidArgument, "form", "is malformed or larger than %d KiB", maxFormBytes>>10)
 }
 
 type errorPage struct {
 	Title string
-	Cause *broker.Error
+	Cause *api.Error
 	// Retry is set if a GET request failed with a temporary error. The error page then repeats the
 	// request in the background and reloads when the request succeeds.
 	Retry bool
 }
 
 func (c *console) notFound(r *request) error {
-	c.render(r, http.StatusNotFound, "error", errorPage{Title: "Page not found", Cause: &broker.Error{Message: "the console has no page at this address"}})
+	c.render(r, http.StatusNotFound, "error", errorPage{Title: "Page not found", Cause: &api.Error{Message: "the console has no page at this address"}})
 	return nil
 }
 

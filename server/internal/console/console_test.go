@@ -4,21 +4,22 @@ import (
 	"context"
 	"net/http"
 	"net/http/httptest"
-	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/server/relay"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
 // These tests need no browser. The tests in test/console cover the console's behavior in one.
@@ -26,54 +27,43 @@ import (
 const hostile = `<img src=x onerror="alert(1)">`
 
 func TestEveryPageRendersAndEscapesItsData(t *testing.T) {
-	ctx, cfg := t.Context(), broker.DefaultConfig()
-	store, err := sqlite.Open(ctx, sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
-	require.NoError(t, err)
-	cfg.Store = store
-	b, err := broker.New(cfg)
-	require.NoError(t, err)
-	var wg sync.WaitGroup
-	wg.Go(func() { b.Run(ctx) })
-	t.Cleanup(func() {
-		wg.Wait()
-		require.NoError(t, store.Close())
-	})
+	ctx := t.Context()
+	b := replicatest.New(t)
 	stages, err := relay.Parse([]byte(`{routers: {main: {routes: [{to: ['`+hostile+`']}]}}, schedules: {nightly: {cron: 0 3 * * *, queue: main}}}`), relay.ParseOptions{})
 	require.NoError(t, err)
-	rl, err := relay.New(stages, relay.Options{Broker: b, Logger: cfg.Logger, Registry: cfg.Registry})
-	require.NoError(t, err)
-	caches := monitor.New(b)
-	h := New(Config{
-		Broker: b, Monitor: caches, Relay: rl, NotReady: func() string { return "" },
-		Authenticate: func(*http.Request) (broker.Caller, error) { return broker.Caller{}, nil },
-		Report: func(_ context.Context, err error) (int, *broker.Error) {
+	rl := newRelay(b, stages)
+	cfg := withParts(b, rl, Config{
+		Authenticate: func(*http.Request) (access.Caller, error) { return access.Caller{}, nil },
+		Report: func(_ context.Context, err error) (int, *api.Error) {
 			t.Log(err)
-			return http.StatusBadRequest, broker.AsError(err)
+			return http.StatusBadRequest, api.AsError(err)
 		},
 	})
+	caches := cfg.Monitor
+	h := New(cfg)
 
-	m := broker.NewMessage{Queue: hostile, Payload: []byte(hostile), OrderingKey: hostile, Attributes: map[string]string{hostile: hostile}}
-	sent, err := b.Enqueue(ctx, broker.Caller{}, []broker.NewMessage{m, m, m})
+	m := storage.NewMessage{Queue: hostile, Payload: []byte(hostile), OrderingKey: hostile, Attributes: map[string]string{hostile: hostile}}
+	sent, err := b.Enqueue(ctx, access.Caller{}, []storage.NewMessage{m, m, m})
 	require.NoError(t, err)
 	claim := func() storage.Claimed {
-		res, err := b.Claim(ctx, broker.Caller{}, broker.ClaimRequest{Queue: hostile, WorkerID: hostile, Lease: time.Minute})
+		res, err := b.Claim(ctx, access.Caller{}, broker.ClaimRequest{Queue: hostile, WorkerID: hostile, Lease: time.Minute})
 		require.NoError(t, err)
 		return res.Messages[0]
 	}
-	_, _, err = b.SettleOne(ctx, broker.Caller{}, broker.Settlement{Queue: hostile, Claim: broker.RefOf(claim()), Action: storage.ActionDeadLetter, Error: hostile})
+	_, _, err = b.SettleOne(ctx, access.Caller{}, broker.Settlement{Queue: hostile, Claim: api.RefOf(claim()), Action: storage.ActionDeadLetter, Error: hostile})
 	require.NoError(t, err)
 	token := wireid.Token(claim().Token)
-	var backlog broker.EnqueueResult
+	var backlog storage.EnqueueResult
 	for range 2 {
-		backlog, err = b.Enqueue(ctx, broker.Caller{}, slices.Repeat([]broker.NewMessage{{Queue: hostile}}, largeBacklog))
+		backlog, err = b.Enqueue(ctx, access.Caller{}, slices.Repeat([]storage.NewMessage{{Queue: hostile}}, largeBacklog))
 		require.NoError(t, err)
 	}
 	behind := wireid.Message(backlog.Items[0].Ref)
 	// A page waits only a second for a summary that is not cached yet, so fill the caches first.
 	require.Eventually(t, func() bool {
-		s, _, _ := caches.QueueSummary(ctx, broker.Caller{}, hostile)
-		dead, _ := caches.DeadLetters(ctx, broker.Caller{}, hostile)
-		served, _ := caches.Overview(ctx, broker.Caller{}, monitor.OverviewRequest{Order: monitor.WithWorkers})
+		s, _, _ := caches.QueueSummary(ctx, access.Caller{}, hostile)
+		dead, _ := caches.DeadLetters(ctx, access.Caller{}, hostile)
+		served, _ := caches.Overview(ctx, access.Caller{}, monitor.OverviewRequest{Order: monitor.WithWorkers})
 		return len(s.Findings) > 0 && dead.Examined > 0 && len(served.Queues) > 0
 	}, time.Minute, time.Millisecond)
 
@@ -144,14 +134,37 @@ func TestFormatContent(t *testing.T) {
 }
 
 func TestSettingsSurviveTheForm(t *testing.T) {
-	want := broker.DefaultConfig().QueueDefaults
+	want := options.Default().QueueDefaults
 	want.MaxLease, want.MaxClaimsPerSecond, want.DeadRetention = 25*time.Hour+time.Millisecond, 1e-5, 0
 	got := storage.QueueSettings{MaxInFlight: 7, DeadRetention: time.Hour}
 	fields := settingsOf(&got)
 	for i, v := range settingValues(&want) {
 		require.NoError(t, fields[i].parse(v.Value))
-		require.Equal(t, v.Name, broker.AsError(fields[i].parse("many")).Field)
+		require.Equal(t, v.Name, api.AsError(fields[i].parse("many")).Field)
 		require.NoError(t, fields[i].parse(v.Value))
 	}
 	require.Equal(t, want, got)
+}
+
+// newRelay returns a relay that has not been started.
+func newRelay(b *replicatest.Replica, stages *relay.Config) *relay.Relay {
+	b.T.Helper()
+	rl, err := relay.New(stages, b.Replica, relay.Options{
+		Logger: b.Options.Logger, Registry: b.Options.Registry, QueueDefaults: b.Options.QueueDefaults, MaxPayloadBytes: b.Options.MaxPayloadBytes,
+	})
+	require.NoError(b.T, err)
+	return rl
+}
+
+// withParts fills in the fields of cfg that lead to b and rl.
+func withParts(b *replicatest.Replica, rl *relay.Relay, cfg Config) Config {
+	cfg.Access = b.Access
+	cfg.Broker = b.Broker
+	cfg.Admin = b.Admin
+	cfg.Scheduler = b.Scheduler
+	cfg.Diagnoser = b.Diagnoser
+	cfg.Monitor = monitor.New(b.Access, b.Admin, b.Diagnoser, b.Metrics.Recovered)
+	cfg.Relay = rl
+	cfg.NotReady = func() string { return "" }
+	return cfg
 }

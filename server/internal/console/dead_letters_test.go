@@ -13,22 +13,26 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
 	"github.com/queuebox/queuebox/storage"
 )
 
-func testErrorGroups(t *testing.T, b *broker.Broker, h http.Handler) {
+func testErrorGroups(t *testing.T, b *replicatest.Replica, h http.Handler) {
 	t.Helper()
 	const queue = "charges"
-	ctx, anyone := t.Context(), broker.Caller{}
+	ctx, anyone := t.Context(), access.Caller{}
 	kill := func(n int, cause string) {
-		_, err := b.Enqueue(ctx, anyone, slices.Repeat([]broker.NewMessage{{Queue: queue}}, n))
+		_, err := b.Enqueue(ctx, anyone, slices.Repeat([]storage.NewMessage{{Queue: queue}}, n))
 		require.NoError(t, err)
 		for i := range n {
 			res, err := b.Claim(ctx, anyone, broker.ClaimRequest{Queue: queue, Lease: time.Hour})
 			require.NoError(t, err)
 			_, _, err = b.SettleOne(ctx, anyone, broker.Settlement{
-				Queue: queue, Claim: broker.RefOf(res.Messages[0]), Action: storage.ActionDeadLetter,
+				Queue: queue, Claim: api.RefOf(res.Messages[0]), Action: storage.ActionDeadLetter,
 				Error: fmt.Sprintf("could not charge the customer for order %d: %s", i, cause),
 			})
 			require.NoError(t, err)
@@ -62,7 +66,7 @@ func testErrorGroups(t *testing.T, b *broker.Broker, h http.Handler) {
 	require.NotContains(t, list, "card expired")
 	require.Contains(t, act("purge", "card+expired"), "Purged 1,000 messages")
 	require.Contains(t, act("redrive", "gateway+timeout"), "Returned 20 messages")
-	left, _, err := b.ListMessages(ctx, anyone, broker.ListRequest{Queue: queue, Filter: broker.Filter{States: []storage.State{storage.StateDead}}})
+	left, _, err := b.ListMessages(ctx, anyone, admin.ListRequest{Queue: queue, Filter: api.Filter{States: []storage.State{storage.StateDead}}})
 	require.NoError(t, err)
 	require.Len(t, left, 3)
 	for _, m := range left {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -66,14 +66,14 @@ func reasonParam(r storage.DeadReason) string {
 
 // parseFilter converts URL parameters to a filter. It also returns a description of each condition
 // other than the state. It refuses an empty parameter, because ignoring it would widen the filter.
-func parseFilter(v url.Values) (f broker.Filter, conditions []string, _ error) {
+func parseFilter(v url.Values) (f api.Filter, conditions []string, _ error) {
 	for _, name := range filterParams() {
 		if slices.Contains(v[name], "") {
-			return f, nil, broker.InvalidField(broker.ReasonInvalidArgument, name, "is empty; give it a value or omit it")
+			return f, nil, api.InvalidField(api.ReasonInvalidArgument, name, "is empty; give it a value or omit it")
 		}
 	}
-	invalid := func(field, want string) (broker.Filter, []string, error) {
-		return f, nil, broker.InvalidField(broker.ReasonInvalidArgument, field, "is %q; use %s", v.Get(field), want)
+	invalid := func(field, want string) (api.Filter, []string, error) {
+		return f, nil, api.InvalidField(api.ReasonInvalidArgument, field, "is %q; use %s", v.Get(field), want)
 	}
 	text := func(param, format string) string {
 		if v.Get(param) != "" {

@@ -4,13 +4,14 @@ import (
 	"slices"
 
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 )
 
 // finding presents one result of a queue's diagnosis.
 type finding struct {
-	broker.QueueFinding
+	diagnosis.QueueFinding
 
 	Queue, Title string
 	// Tone is a CSS class: good, neutral, warn or bad.
@@ -30,7 +31,7 @@ type action struct {
 // Findings returns the diagnosis of a queue, problems first. The result is never empty.
 func (r *request) Findings(s *monitor.QueueSummary) []finding {
 	if len(s.Findings) == 0 {
-		return []finding{{Queue: s.Name, Title: "Checking", Tone: "neutral", QueueFinding: broker.QueueFinding{Description: "The first diagnosis takes a few seconds."}}}
+		return []finding{{Queue: s.Name, Title: "Checking", Tone: "neutral", QueueFinding: diagnosis.QueueFinding{Description: "The first diagnosis takes a few seconds."}}}
 	}
 	list := make([]finding, len(s.Findings))
 	for i, f := range s.Findings {
@@ -46,15 +47,15 @@ func (r *request) Findings(s *monitor.QueueSummary) []finding {
 	return list
 }
 
-func toneOf(f *broker.QueueFinding) string {
+func toneOf(f *diagnosis.QueueFinding) string {
 	switch {
-	case f.Cause == broker.CauseSourceRejecting && !f.Problem:
+	case f.Cause == api.CauseSourceRejecting && !f.Problem:
 		return "warn" // strangers can cause it
-	case f.Cause == broker.CausePaused, f.Problem && (f.Cause == broker.CauseInFlightLimit || f.Cause == broker.CauseRateLimit):
+	case f.Cause == api.CausePaused, f.Problem && (f.Cause == api.CauseInFlightLimit || f.Cause == api.CauseRateLimit):
 		return "warn" // an operator chose this state
 	case f.Problem:
 		return "bad"
-	case f.Cause == broker.CauseEmpty, f.Cause == broker.CauseOnlyDelayed, f.Cause == broker.CauseKeyBlockedByDelayed, f.Cause == broker.CauseRepeatedReleases:
+	case f.Cause == api.CauseEmpty, f.Cause == api.CauseOnlyDelayed, f.Cause == api.CauseKeyBlockedByDelayed, f.Cause == api.CauseRepeatedReleases:
 		return "neutral"
 	default:
 		return "good"
@@ -62,7 +63,7 @@ func toneOf(f *broker.QueueFinding) string {
 }
 
 // describe returns the title of a finding and the actions that address it.
-func describe(queue string, f *broker.QueueFinding) (string, []action) {
+func describe(queue string, f *diagnosis.QueueFinding) (string, []action) {
 	bulk := func(label, op string, pairs ...any) action {
 		return action{label, link("/bulk/preview", append(pairs, "queue", queue, "op", op, "id", f.MessageID)...), true, findOp(op).role}
 	}
@@ -77,73 +78,73 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 	dead := action{Label: "View dead letters", URL: link("/dead-letters", "queue", queue)}
 	workers := action{Label: "View workers", URL: link("/workers", "queue", queue)}
 	switch f.Cause {
-	case broker.CauseHighFailureRate:
+	case api.CauseHighFailureRate:
 		return "Failing", []action{{Label: "View messages", URL: link("/messages", "queue", queue)}, dead}
-	case broker.CauseDeadLettersGrowing:
+	case api.CauseDeadLettersGrowing:
 		return "Dead letters growing", []action{dead}
-	case broker.CauseBacklogGrowing:
+	case api.CauseBacklogGrowing:
 		return "Backlog growing", []action{workers}
-	case broker.CauseWorkerCrashLooping:
+	case api.CauseWorkerCrashLooping:
 		return "Worker keeps crashing", []action{workers}
-	case broker.CauseRepeatedReleases:
+	case api.CauseRepeatedReleases:
 		return "Messages keep being released", []action{workers}
-	case broker.CauseSourceDisconnected:
+	case api.CauseSourceDisconnected:
 		return "Source disconnected", relay
-	case broker.CauseSourceSkippedData:
+	case api.CauseSourceSkippedData:
 		return "Source skipped data", relay
-	case broker.CauseSourceRejecting:
+	case api.CauseSourceRejecting:
 		return "Source rejects events", relay
-	case broker.CauseStageDisabled:
+	case api.CauseStageDisabled:
 		return "Stage disabled", relay
-	case broker.CauseConfigMismatch:
+	case api.CauseConfigMismatch:
 		return "Configuration differs", relay
-	case broker.CauseReloadFailed:
+	case api.CauseReloadFailed:
 		return "Reload failed", []action{{Label: "View faults", URL: "/relay"}}
-	case broker.CauseScheduleMissed:
+	case api.CauseScheduleMissed:
 		return "Schedule missed", []action{{Label: "View schedules", URL: "/schedules"}}
-	case broker.CauseDiagnosisIncomplete:
+	case api.CauseDiagnosisIncomplete:
 		return "Health unknown", nil
-	case broker.CausePaused:
+	case api.CausePaused:
 		return "Paused", []action{{"Resume queue", link("/queue/resume", "queue", queue), true, auth.Operator}}
-	case broker.CauseNoWorkers:
+	case api.CauseNoWorkers:
 		return "No workers", []action{{Label: "See which queues have workers", URL: "/workers"}}
-	case broker.CauseWorkersBusy:
+	case api.CauseWorkersBusy:
 		return "Workers busy", []action{workers}
-	case broker.CauseLongRunning:
+	case api.CauseLongRunning:
 		return "Long-running message", []action{revoke, message, setting("Limit attempt duration", "max_attempt_duration_ms")}
-	case broker.CauseKeyBlockedByRunning:
+	case api.CauseKeyBlockedByRunning:
 		if !f.Problem {
 			return "Running in key order", []action{message, revoke}
 		}
 		return "Key blocked by a running message", []action{revoke, message}
-	case broker.CauseKeyBlockedByDelayed:
+	case api.CauseKeyBlockedByDelayed:
 		return "Key blocked by a delayed message", []action{bulk("Run now", "run-now"), message}
-	case broker.CauseKeyBlockedByDead:
+	case api.CauseKeyBlockedByDead:
 		return "Key blocked by a dead letter", []action{bulk("Redrive", "redrive"), bulk("Purge", "purge", "state", "dead"), message}
-	case broker.CauseInFlightLimit:
+	case api.CauseInFlightLimit:
 		return "In-flight limit reached", []action{setting("Raise the limit", "max_in_flight")}
-	case broker.CauseRateLimit:
+	case api.CauseRateLimit:
 		return "Rate limit reached", []action{setting("Raise the limit", "max_claims_per_second")}
-	case broker.CauseGroupLimit:
+	case api.CauseGroupLimit:
 		return "Group limit reached", []action{setting("Raise the limit", "max_in_flight_per_group")}
-	case broker.CauseWaitingForGroup:
+	case api.CauseWaitingForGroup:
 		if f.Problem {
 			return "Callback held by a group", []action{dead}
 		}
 		return "Waiting for a group", nil
-	case broker.CauseQueueFull:
+	case api.CauseQueueFull:
 		return "Queue full", []action{setting("Raise the limit", "max_messages")}
-	case broker.CauseDestinationFailing:
+	case api.CauseDestinationFailing:
 		return "Destination is failing", []action{{Label: "View destination", URL: "/relay"}}
-	case broker.CauseRefusedMessages:
+	case api.CauseRefusedMessages:
 		return "Refused messages", []action{
 			{Label: "View refused messages", URL: link("/refused", "queue", queue)}, {"Retry all", link("/refused/retry", "queue", queue), true, auth.Operator},
 		}
-	case broker.CauseOnlyDelayed:
+	case api.CauseOnlyDelayed:
 		return "Waiting for a delay", []action{message, bulk("Run now", "run-now")}
-	case broker.CauseEmpty:
+	case api.CauseEmpty:
 		return "Idle", nil
-	case broker.CauseHealthy:
+	case api.CauseHealthy:
 	}
 	return "Healthy", nil
 }
@@ -158,7 +159,7 @@ func (r *request) Problems(queues []monitor.QueueSummary, limit int) []finding {
 		for j := range all {
 			switch f := &all[j]; {
 			case !f.Problem:
-			case f.Cause == broker.CauseReloadFailed || f.Cause == broker.CauseDiagnosisIncomplete:
+			case f.Cause == api.CauseReloadFailed || f.Cause == api.CauseDiagnosisIncomplete:
 				f.Queue = ""
 				if !slices.ContainsFunc(replica, func(g finding) bool { return g.Cause == f.Cause }) {
 					replica = append(replica, *f)

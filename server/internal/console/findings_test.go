@@ -5,18 +5,19 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 )
 
 func TestOverviewListsAProblemOfAWholeReplicaOnce(t *testing.T) {
-	reload := broker.QueueFinding{Cause: broker.CauseReloadFailed, Problem: true}
-	noWorkers := broker.QueueFinding{Cause: broker.CauseNoWorkers, Problem: true}
+	reload := diagnosis.QueueFinding{Cause: api.CauseReloadFailed, Problem: true}
+	noWorkers := diagnosis.QueueFinding{Cause: api.CauseNoWorkers, Problem: true}
 	queues := []monitor.QueueSummary{
-		{Name: "a", Findings: []broker.QueueFinding{noWorkers, reload}},
-		{Name: "b", Findings: []broker.QueueFinding{reload}},
-		{Name: "c", Findings: []broker.QueueFinding{reload, noWorkers}},
-		{Name: "d", Findings: []broker.QueueFinding{noWorkers, reload}},
+		{Name: "a", Findings: []diagnosis.QueueFinding{noWorkers, reload}},
+		{Name: "b", Findings: []diagnosis.QueueFinding{reload}},
+		{Name: "c", Findings: []diagnosis.QueueFinding{reload, noWorkers}},
+		{Name: "d", Findings: []diagnosis.QueueFinding{noWorkers, reload}},
 	}
 	problems, got := (&request{}).Problems(queues, 3), []string{}
 	for i := range problems {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/duration"
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -26,7 +26,7 @@ func templateFuncs() template.FuncMap {
 		"link": link, "groupLink": groupLink, "sparkline": sparkline,
 		"seconds": func(d time.Duration) string { return duration.Format(d.Round(time.Second)) },
 		"number":  number, "plural": plural, "rate": rate, "timestamp": timestamp, "sentence": sentence,
-		"reasonLabel": reasonLabel, "stateName": broker.StateName, "stateNames": stateNames, "messageID": wireid.Message,
+		"reasonLabel": reasonLabel, "stateName": api.StateName, "stateNames": stateNames, "messageID": wireid.Message,
 		"shortID":  shortID,
 		"splitKey": splitKey,
 		"size":     func(n int64) string { return humanize.IBytes(uint64(n)) },

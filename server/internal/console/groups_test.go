@@ -10,26 +10,29 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
 	"github.com/queuebox/queuebox/storage"
 )
 
-func testGroups(t *testing.T, b *broker.Broker, h http.Handler) {
+func testGroups(t *testing.T, b *replicatest.Replica, h http.Handler) {
 	t.Helper()
 	const queue = "grouped"
-	ctx, anyone := t.Context(), broker.Caller{}
-	_, err := b.CreateQueue(ctx, anyone, broker.QueueSpec{Name: queue, Settings: storage.QueueSettings{
+	ctx, anyone := t.Context(), access.Caller{}
+	_, err := b.CreateQueue(ctx, anyone, api.QueueSpec{Name: queue, Settings: storage.QueueSettings{
 		PerGroup:       storage.GroupLimit{MaxInFlight: 1},
 		GroupOverrides: storage.NewGroupOverrides(map[string]storage.GroupLimit{"": {MaxInFlight: 1234}, "idle " + hostile: {MaxClaimsPerSecond: 0.025}}),
 	}})
 	require.NoError(t, err)
-	member, debounced := broker.NewMessage{Queue: queue, GroupKey: hostile}, broker.NewMessage{Queue: queue, OrderingKey: "k", ReplacePending: true, Delay: time.Hour}
-	sent, err := b.Enqueue(ctx, anyone, []broker.NewMessage{member, member, {Queue: queue, AfterGroup: hostile}, debounced, debounced})
+	member, debounced := storage.NewMessage{Queue: queue, GroupKey: hostile}, storage.NewMessage{Queue: queue, OrderingKey: "k", ReplacePending: true, Delay: time.Hour}
+	sent, err := b.Enqueue(ctx, anyone, []storage.NewMessage{member, member, {Queue: queue, AfterGroup: hostile}, debounced, debounced})
 	require.NoError(t, err)
 	claimed, err := b.Claim(ctx, anyone, broker.ClaimRequest{Queue: queue, Lease: time.Hour})
 	require.NoError(t, err)
 	saved := storage.Checkpoint{Data: []byte("page 7"), HasData: true, Progress: "70% " + hostile, HasProgress: true}
-	_, err = b.Renew(ctx, anyone, queue, []broker.Renewal{{Claim: broker.RefOf(claimed.Messages[0]), Checkpoint: saved}})
+	_, err = b.Renew(ctx, anyone, queue, []broker.Renewal{{Claim: api.RefOf(claimed.Messages[0]), Checkpoint: saved}})
 	require.NoError(t, err)
 
 	get := func(path string, params ...any) string {

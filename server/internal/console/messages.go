@@ -12,9 +12,11 @@ import (
 
 	"github.com/queuebox/queuebox/internal/duration"
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/compression"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -40,12 +42,12 @@ func (c *console) messages(r *request) error {
 		Conditions []string
 		Actions    []bulkOp
 	}{Summary: &s}
-	var filter broker.Filter
+	var filter api.Filter
 	if filter, page.Conditions, err = parseFilter(r.http.Form); err != nil {
 		return c.reject(r, err, "messages", page)
 	}
 	if r.Param("state") == "processing" && len(page.Conditions) == 0 && r.Param("after") == "" {
-		page.Messages, page.Next, err = c.Broker.RunningMessages(r.ctx, r.caller, r.Queue, messagesPerPage)
+		page.Messages, page.Next, err = c.Diagnoser.RunningMessages(r.ctx, r.caller, r.Queue, messagesPerPage)
 	} else {
 		page.Messages, page.Next, err = c.listMessages(r, filter)
 	}
@@ -58,13 +60,13 @@ func (c *console) messages(r *request) error {
 
 // listMessages returns a page of messages. One call of the broker examines only a few hundred
 // messages for an error group, so it takes several to reach an old group.
-func (c *console) listMessages(r *request, filter broker.Filter) (found []storage.Message, next string, _ error) {
+func (c *console) listMessages(r *request, filter api.Filter) (found []storage.Message, next string, _ error) {
 	next = r.Param("after")
 	for range maxGroupReads {
-		ms, token, err := c.Broker.ListMessages(r.ctx, r.caller, broker.ListRequest{
+		ms, token, err := c.Admin.ListMessages(r.ctx, r.caller, admin.ListRequest{
 			Queue:  r.Queue,
 			Filter: filter,
-			Page:   broker.Page{Size: messagesPerPage - len(found), Token: next},
+			Page:   api.Page{Size: messagesPerPage - len(found), Token: next},
 		})
 		if err != nil {
 			return nil, "", err
@@ -96,12 +98,12 @@ func (c *console) searchMessages(r *request) error {
 		http.Redirect(r.w, r.http, r.FilterLink("/messages"), http.StatusSeeOther)
 		return nil
 	}
-	target := broker.Target{Queue: r.Queue, IdempotencyKey: find}
+	target := api.Target{Queue: r.Queue, IdempotencyKey: find}
 	if _, err := wireid.ParseMessage(strings.TrimSpace(find)); err == nil {
-		target = broker.Target{Queue: r.Queue, MessageID: strings.TrimSpace(find)}
+		target = api.Target{Queue: r.Queue, MessageID: strings.TrimSpace(find)}
 	}
 	r.caller.OmitResults = true
-	m, err := c.Broker.FindMessage(r.ctx, r.caller, target, false)
+	m, err := c.Admin.FindMessage(r.ctx, r.caller, target, false)
 	if err != nil {
 		return err
 	}
@@ -113,7 +115,7 @@ func (c *console) message(r *request) error {
 	id := r.Param("id")
 	withPayload := r.Param("payload") != ""
 	r.caller.OmitResults = true // the page shows the result only together with the payload
-	m, err := c.Broker.GetMessage(r.ctx, r.caller, r.Queue, id, withPayload)
+	m, err := c.Admin.GetMessage(r.ctx, r.caller, r.Queue, id, withPayload)
 	if err != nil {
 		return err
 	}
@@ -123,7 +125,7 @@ func (c *console) message(r *request) error {
 	}
 	page := struct {
 		Message     *storage.Message
-		Explanation *broker.Explanation // nil for a finished message
+		Explanation *diagnosis.Explanation // nil for a finished message
 		// Backlog is the queue's number of ready messages. It is set only if the messages ahead of
 		// this one were not counted; see largeBacklog.
 		Backlog         int64
@@ -134,11 +136,11 @@ func (c *console) message(r *request) error {
 		Checkpoint      *content
 	}{Message: &m, Timeline: timeline(&m, r.Now)}
 	if m.FinishTime.IsZero() {
-		x := broker.Explanation{Claimable: true}
+		x := diagnosis.Explanation{Claimable: true}
 		ready := m.State == storage.StatePending && !m.Blocked && !m.ReadyTime.After(r.Now) && m.ExpireTime.IsZero()
 		if ready && !s.Paused && s.Stats.Ready > largeBacklog && r.Param("ahead") == "" {
 			page.Backlog = s.Stats.Ready
-		} else if x, err = c.Broker.Explain(r.ctx, r.caller, r.Queue, id); err != nil {
+		} else if x, err = c.Diagnoser.Explain(r.ctx, r.caller, r.Queue, id); err != nil {
 			return err
 		}
 		page.Explanation = &x
@@ -150,7 +152,7 @@ func (c *console) message(r *request) error {
 		// same remedy. Show only one.
 		page.Causes = slices.CompactFunc(page.Causes, func(a, b finding) bool { return a.MessageID != "" && a.MessageID == b.MessageID })
 	}
-	page.Actions = slices.DeleteFunc(r.opsFor(broker.StateName(m.State)), func(op bulkOp) bool { return op.Name == "run-now" && !m.ReadyTime.After(r.Now) })
+	page.Actions = slices.DeleteFunc(r.opsFor(api.StateName(m.State)), func(op bulkOp) bool { return op.Name == "run-now" && !m.ReadyTime.After(r.Now) })
 	if withPayload {
 		page.Payload = formatContent(m.Payload)
 		if data, err := compression.Decode(m.Attributes[compression.Attribute], m.Payload, maxDecodedBytes); err == nil && !bytes.Equal(data, m.Payload) {
@@ -169,11 +171,11 @@ func (c *console) message(r *request) error {
 
 // delays reports whether f, a finding about the whole queue, explains why message m has not
 // finished.
-func delays(f *finding, id string, m *storage.Message, x *broker.Explanation) bool {
+func delays(f *finding, id string, m *storage.Message, x *diagnosis.Explanation) bool {
 	switch f.Cause {
-	case broker.CausePaused, broker.CauseNoWorkers, broker.CauseWorkersBusy, broker.CauseInFlightLimit, broker.CauseRateLimit:
+	case api.CausePaused, api.CauseNoWorkers, api.CauseWorkersBusy, api.CauseInFlightLimit, api.CauseRateLimit:
 		return f.Problem && m.State == storage.StatePending
-	case broker.CauseDestinationFailing, broker.CauseHighFailureRate, broker.CauseWorkerCrashLooping, broker.CauseRepeatedReleases:
+	case api.CauseDestinationFailing, api.CauseHighFailureRate, api.CauseWorkerCrashLooping, api.CauseRepeatedReleases:
 		return f.Problem
 	default:
 		return f.Problem && f.MessageID != "" && (f.MessageID == id || f.MessageID == x.BlockingMessageID)
@@ -197,7 +199,7 @@ func (r *request) Blocker(text string) string {
 // download sends a payload or result as a file. The content type is fixed, because a producer could
 // otherwise serve HTML from the console's origin.
 func (c *console) download(r *request) error {
-	m, err := c.Broker.GetMessage(r.ctx, r.caller, r.Queue, r.Param("id"), true)
+	m, err := c.Admin.GetMessage(r.ctx, r.caller, r.Queue, r.Param("id"), true)
 	if err != nil {
 		return err
 	}
@@ -214,14 +216,14 @@ func (c *console) download(r *request) error {
 func (c *console) enqueueForm(r *request) error { return c.show(r, "enqueue", nil) }
 
 func (c *console) enqueue(r *request) error {
-	m := broker.NewMessage{
+	m := storage.NewMessage{
 		Queue: cmp.Or(r.Queue, r.Param("name")), ContentType: r.Param("content_type"),
 		OrderingKey: r.Param("ordering_key"), GroupKey: r.Param("group_key"), IdempotencyKey: r.Param("idempotency_key"),
 		// Browsers submit every line break as CRLF.
 		Payload: []byte(strings.ReplaceAll(r.Param("payload"), "\r\n", "\n")),
 	}
 	invalid := func(field, format string, args ...any) error {
-		return c.reject(r, broker.InvalidField(broker.ReasonInvalidArgument, field, format, args...), "enqueue", nil)
+		return c.reject(r, api.InvalidField(api.ReasonInvalidArgument, field, format, args...), "enqueue", nil)
 	}
 	var err error
 	if m.Delay, err = duration.Parse(cmp.Or(r.Param("delay"), "0")); err != nil {
@@ -237,7 +239,7 @@ func (c *console) enqueue(r *request) error {
 	}
 	res, err := c.Broker.EnqueueOne(r.ctx, r.caller, m)
 	if err != nil {
-		c.Broker.Audit(r.ctx, r.caller.Principal, "Enqueue", m.Queue, err)
+		c.Access.AuditAction(r.ctx, r.caller.Principal, "Enqueue", m.Queue, err)
 		return c.reject(r, err, "enqueue", nil)
 	}
 	id := wireid.Message(res.Items[0].Ref)
@@ -245,7 +247,7 @@ func (c *console) enqueue(r *request) error {
 	if res.Items[0].Status == storage.EnqueueDuplicate {
 		done = "duplicate"
 	}
-	c.Broker.Audit(r.ctx, r.caller.Principal, "Enqueue", m.Queue, nil, "message_id", id, "status", done)
+	c.Access.AuditAction(r.ctx, r.caller.Principal, "Enqueue", m.Queue, nil, "message_id", id, "status", done)
 	return c.finish(r, m.Queue, link("/message", "queue", m.Queue, "id", id, "done", done))
 }
 
@@ -258,10 +260,10 @@ func (r *request) HeadState(k storage.BlockedKey) badge {
 	return r.State(&storage.Message{State: k.State, ReadyTime: k.ReadyTime, LeaseEnd: r.Now})
 }
 
-// State returns the state badge of m. It distinguishes more cases than broker.StateName, such as
+// State returns the state badge of m. It distinguishes more cases than api.StateName, such as
 // ready, delayed and blocked.
 func (r *request) State(m *storage.Message) badge {
-	switch name := broker.StateName(m.State); {
+	switch name := api.StateName(m.State); {
 	case name == "completed":
 		return badge{"Completed", "good"}
 	case name == "dead":

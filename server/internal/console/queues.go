@@ -5,8 +5,9 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -81,7 +82,7 @@ func (c *console) queue(r *request) error {
 	if err != nil {
 		return err
 	}
-	q, err := c.Broker.GetQueue(r.ctx, r.caller, r.Queue)
+	q, err := c.Admin.GetQueue(r.ctx, r.caller, r.Queue)
 	if err != nil {
 		return err
 	}
@@ -107,7 +108,7 @@ func (c *console) setPaused(paused bool) func(*request) error {
 		done = "paused"
 	}
 	return func(r *request) error {
-		if _, err := c.Broker.SetPaused(r.ctx, r.caller, r.Queue, paused); err != nil {
+		if _, err := c.Admin.SetPaused(r.ctx, r.caller, r.Queue, paused); err != nil {
 			return err
 		}
 		if r.Param("from") == "overview" {
@@ -127,7 +128,7 @@ func (c *console) deleteQueue(r *request) error {
 		}
 		return c.show(r, "delete", &s)
 	}
-	if _, err := c.Broker.DeleteQueue(r.ctx, r.caller, r.Queue, r.Param("force") != ""); err != nil {
+	if _, err := c.Admin.DeleteQueue(r.ctx, r.caller, r.Queue, r.Param("force") != ""); err != nil {
 		s, summaryErr := c.summary(r)
 		if summaryErr != nil {
 			return err
@@ -151,7 +152,7 @@ func (c *console) workers(r *request) error {
 		return err
 	}
 	type worker struct {
-		broker.WorkerInfo
+		diagnosis.WorkerInfo
 
 		QueueExists bool
 	}
@@ -195,7 +196,7 @@ func (c *console) deadLetters(r *request) error {
 		q := &list.Queues[i]
 		dead, err := c.Monitor.DeadLetters(r.ctx, r.caller, q.Name)
 		// Ignore a missing queue. The list of queues is cached, so it can include a deleted one.
-		if err != nil && broker.AsError(err).Reason != broker.ReasonQueueNotFound {
+		if err != nil && api.AsError(err).Reason != api.ReasonQueueNotFound {
 			return err
 		}
 		if dead.Examined > 0 || dead.Loading {
@@ -209,12 +210,12 @@ func (c *console) deadLetters(r *request) error {
 }
 
 func (c *console) system(r *request) error {
-	s, err := c.Broker.System(r.ctx, r.caller)
+	s, err := c.Diagnoser.System(r.ctx, r.caller)
 	if err != nil {
 		return err
 	}
 	return c.show(r, "system", struct {
-		broker.System
+		diagnosis.System
 
 		NotReady string
 	}{s, c.NotReady()})

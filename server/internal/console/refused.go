@@ -1,14 +1,17 @@
 package console
 
-import "github.com/queuebox/queuebox/server/broker"
+import (
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+)
 
 // refused lists the refused messages of the request's queue, which need not exist, or of all queues.
 func (c *console) refused(r *request) error {
-	list, err := c.Broker.ListRefused(r.ctx, r.caller, r.Queue, broker.Page{Token: r.Param("page")})
+	list, err := c.Admin.ListRefused(r.ctx, r.caller, r.Queue, api.Page{Token: r.Param("page")})
 	if err != nil {
 		return err
 	}
-	info, err := c.Broker.Info(r.ctx, r.caller)
+	info, err := c.Admin.Info(r.ctx, r.caller)
 	if err != nil {
 		return err
 	}
@@ -17,10 +20,10 @@ func (c *console) refused(r *request) error {
 }
 
 func (c *console) retryRefused(r *request) error {
-	req := broker.ResolveRequest{Queue: r.Queue, All: true}
+	req := admin.ResolveRequest{Queue: r.Queue, All: true}
 	for more := true; more && r.ctx.Err() == nil; more = req.PageToken != "" {
 		var err error
-		if _, req.PageToken, err = c.Broker.ResolveRefused(r.ctx, r.caller, req); err != nil {
+		if _, req.PageToken, err = c.Admin.ResolveRefused(r.ctx, r.caller, req); err != nil {
 			return err
 		}
 	}

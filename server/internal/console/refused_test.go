@@ -13,17 +13,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
-	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/server/relay"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
 func TestE15RefusedMessagesAreShownToPermittedUsers(t *testing.T) {
-	ctx, cfg, path := t.Context(), broker.DefaultConfig(), filepath.Join(t.TempDir(), "q.db")
+	ctx, cfg, path := t.Context(), options.Default(), filepath.Join(t.TempDir(), "q.db")
 	store, err := sqlite.Open(ctx, sqlite.Config{Path: path})
 	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, store.Close()) })
 	_, err = store.CreateQueue(ctx, "mine.existing", cfg.QueueDefaults, 0)
 	require.NoError(t, err)
 	missing := "mine." + hostile
@@ -37,30 +40,17 @@ func TestE15RefusedMessagesAreShownToPermittedUsers(t *testing.T) {
 	_, err = store.Ingest(ctx, storage.IngestParams{Rows: storage.IncomingFilter{Limit: 3}, MaxPayloadBytes: 1})
 	require.NoError(t, err)
 
-	cfg.Store = store
-	b, err := broker.New(cfg)
-	require.NoError(t, err)
-	stopped := make(chan struct{})
-	go func() {
-		defer close(stopped)
-		b.Run(ctx)
-	}()
-	t.Cleanup(func() {
-		<-stopped
-		require.NoError(t, store.Close())
-	})
-	rl, err := relay.New(&relay.Config{}, relay.Options{Broker: b, Logger: cfg.Logger, Registry: cfg.Registry})
-	require.NoError(t, err)
-	h := New(Config{
-		Broker: b, Monitor: monitor.New(b), Relay: rl, NotReady: func() string { return "" },
-		Authenticate: func(r *http.Request) (broker.Caller, error) {
+	b := replicatest.Attach(t, store).Start()
+	rl := newRelay(b, &relay.Config{})
+	h := New(withParts(b, rl, Config{
+		Authenticate: func(r *http.Request) (access.Caller, error) {
 			grant := auth.Grant{Role: auth.Role(r.Header.Get("Role")), Pattern: "mine.*"}
-			return broker.Caller{Principal: &auth.Principal{Name: "user", Grants: []auth.Grant{grant}}}, nil
+			return access.Caller{Principal: &auth.Principal{Name: "user", Grants: []auth.Grant{grant}}}, nil
 		},
-		Report: func(_ context.Context, err error) (int, *broker.Error) {
-			return http.StatusBadRequest, broker.AsError(err)
+		Report: func(_ context.Context, err error) (int, *api.Error) {
+			return http.StatusBadRequest, api.AsError(err)
 		},
-	})
+	}))
 	send := func(role, method, path, queue string) string {
 		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, method, link(path, "queue", queue), nil)
 		r.Header.Set("Role", role)

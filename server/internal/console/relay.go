@@ -5,8 +5,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 	"github.com/queuebox/queuebox/server/relay"
 )
 
@@ -39,15 +41,15 @@ type stageRow struct {
 // faultRow presents a current or past fault of any replica.
 type faultRow struct {
 	badge
-	*broker.FaultReport
+	*fault.Report
 
 	Since, Until time.Time
 	History      string // the URL of the queue's charts
 }
 
-func newFaultRow(f *broker.FaultReport, now time.Time) faultRow {
-	row := faultRow{FaultReport: f, Since: now.Add(-f.Began), Until: now.Add(-f.Ended)}
-	found := broker.QueueFinding{Cause: f.Cause, Problem: !f.Notice}
+func newFaultRow(f *fault.Report, now time.Time) faultRow {
+	row := faultRow{Report: f, Since: now.Add(-f.Began), Until: now.Add(-f.Ended)}
+	found := diagnosis.QueueFinding{Cause: f.Cause, Problem: !f.Notice}
 	row.Title, _ = describe(f.Queue, &found)
 	if f.Current {
 		row.Tone = toneOf(&found)
@@ -66,12 +68,12 @@ func (c *console) relay(r *request) error {
 	if err != nil {
 		return err
 	}
-	info, err := c.Broker.Info(r.ctx, r.caller)
+	info, err := c.Admin.Info(r.ctx, r.caller)
 	if err != nil {
 		return err
 	}
 	r.Now = info.Now
-	faults, err := c.Broker.Faults(r.ctx, r.caller)
+	faults, err := c.Diagnoser.ListFaults(r.ctx, r.caller)
 	if err != nil {
 		return err
 	}
@@ -108,7 +110,7 @@ func (c *console) relay(r *request) error {
 // newStageRow combines a stage's faults on all replicas with the diagnosis of its queue.
 func newStageRow(s *relay.StageStatus, faults []faultRow, queues []monitor.QueueSummary) stageRow {
 	row := stageRow{StageStatus: *s}
-	shown := map[broker.QueueCause]bool{broker.CauseReloadFailed: true} // as a fault, perhaps of another stage
+	shown := map[api.QueueCause]bool{api.CauseReloadFailed: true} // as a fault, perhaps of another stage
 	for i := range faults {
 		f := &faults[i]
 		switch own := f.Queue == s.Queue && strings.HasPrefix(f.Subject+" ", string(s.Kind)+" "+s.Name+" "); {
@@ -122,8 +124,8 @@ func newStageRow(s *relay.StageStatus, faults []faultRow, queues []monitor.Queue
 	if i := slices.IndexFunc(queues, func(q monitor.QueueSummary) bool { return q.Name == s.Queue }); i >= 0 {
 		consumes := s.Kind == relay.KindRouter || s.Kind == relay.KindDestination
 		for _, f := range queues[i].Findings {
-			entering := f.Cause == broker.CauseQueueFull || f.Cause == broker.CauseSourceRejecting && s.Kind == relay.KindSource
-			if f.Problem && !shown[f.Cause] && (entering || consumes && f.Cause != broker.CauseSourceRejecting) {
+			entering := f.Cause == api.CauseQueueFull || f.Cause == api.CauseSourceRejecting && s.Kind == relay.KindSource
+			if f.Problem && !shown[f.Cause] && (entering || consumes && f.Cause != api.CauseSourceRejecting) {
 				title, _ := describe(s.Queue, &f)
 				row.Badges = append(row.Badges, badge{title, toneOf(&f)})
 			}

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -18,11 +17,14 @@ import (
 
 	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/server/relay"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
 // roleConsole is a console whose queue "q" has a dead, a completed, a running and a delayed message.
@@ -36,41 +38,29 @@ type roleConsole struct {
 
 func newRoleConsole(t *testing.T) *roleConsole {
 	t.Helper()
-	ctx, cfg, anyone := t.Context(), broker.DefaultConfig(), broker.Caller{}
+	ctx, anyone := t.Context(), access.Caller{}
 	c := &roleConsole{t: t, ids: map[string]string{}, logFile: filepath.Join(t.TempDir(), "audit")}
 	log, err := os.Create(c.logFile)
 	require.NoError(t, err)
-	store, err := sqlite.Open(ctx, sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
-	require.NoError(t, err)
-	cfg.Store, cfg.AuditLogger = store, slog.New(slog.NewTextHandler(log, nil))
-	b, err := broker.New(cfg)
-	require.NoError(t, err)
-	var wg sync.WaitGroup
-	wg.Go(func() { b.Run(ctx) })
-	t.Cleanup(func() {
-		wg.Wait()
-		require.NoError(t, store.Close())
-		require.NoError(t, log.Close())
-	})
-	rl, err := relay.New(&relay.Config{}, relay.Options{Broker: b, Logger: cfg.Logger, Registry: cfg.Registry})
-	require.NoError(t, err)
-	c.cfg = Config{
-		Broker: b, Monitor: monitor.New(b), Relay: rl, NotReady: func() string { return "" },
-		Authenticate: func(r *http.Request) (broker.Caller, error) {
+	t.Cleanup(func() { require.NoError(t, log.Close()) })
+	b := replicatest.New(t, func(o *options.Options) { o.AuditLogger = slog.New(slog.NewTextHandler(log, nil)) })
+	rl := newRelay(b, &relay.Config{})
+	c.cfg = withParts(b, rl, Config{
+		Authenticate: func(r *http.Request) (access.Caller, error) {
 			grant := auth.Grant{Role: auth.Role(r.Header.Get("Role")), Pattern: "q"}
-			return broker.Caller{Principal: &auth.Principal{Name: "user", Credential: "token:1", Grants: []auth.Grant{grant}}}, nil
+			return access.Caller{Principal: &auth.Principal{Name: "user", Credential: "token:1", Grants: []auth.Grant{grant}}}, nil
 		},
-		Report: func(_ context.Context, err error) (int, *broker.Error) {
-			return http.StatusBadRequest, broker.AsError(err)
+		Report: func(_ context.Context, err error) (int, *api.Error) {
+			return http.StatusBadRequest, api.AsError(err)
 		},
-	}
+	})
 
 	c.handler = New(c.cfg)
 
-	m := broker.NewMessage{Queue: "q", Payload: []byte("secret")}
+	m := storage.NewMessage{Queue: "q", Payload: []byte("secret")}
 	delayed := m
 	delayed.Delay = time.Hour
-	sent, err := b.Enqueue(ctx, anyone, []broker.NewMessage{m, m, m, delayed})
+	sent, err := b.Enqueue(ctx, anyone, []storage.NewMessage{m, m, m, delayed})
 	require.NoError(t, err)
 	for i, state := range []string{"dead", "completed", "processing", "pending"} {
 		c.ids[state] = wireid.Message(sent.Items[i].Ref)
@@ -78,7 +68,7 @@ func newRoleConsole(t *testing.T) *roleConsole {
 	claimed, err := b.Claim(ctx, anyone, broker.ClaimRequest{Queue: "q", MaxMessages: 3, Lease: time.Hour})
 	require.NoError(t, err)
 	for i, s := range []broker.Settlement{{Action: storage.ActionDeadLetter}, {Action: storage.ActionComplete, Result: []byte("secret")}} {
-		s.Queue, s.Claim = "q", broker.RefOf(claimed.Messages[i])
+		s.Queue, s.Claim = "q", api.RefOf(claimed.Messages[i])
 		_, _, err = b.SettleOne(ctx, anyone, s)
 		require.NoError(t, err)
 	}

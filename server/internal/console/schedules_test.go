@@ -11,15 +11,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/server/internal/schedule"
 	"github.com/queuebox/queuebox/server/relay"
 )
 
-func testStoredSchedules(t *testing.T, b *broker.Broker, rl *relay.Relay) {
+func testStoredSchedules(t *testing.T, b *replicatest.Replica, rl *relay.Relay) {
 	t.Helper()
-	ctx, anyone := t.Context(), broker.Caller{}
+	ctx, anyone := t.Context(), access.Caller{}
 	put := func(queue, name string) {
-		_, err := b.PutSchedule(ctx, anyone, broker.ScheduleSpec{Queue: queue, Name: name, Cron: "0 3 1 1 *", Payload: []byte("secret payload")})
+		_, err := b.PutSchedule(ctx, anyone, schedule.Spec{Queue: queue, Name: name, Cron: "0 3 1 1 *", Payload: []byte("secret payload")})
 		require.NoError(t, err)
 	}
 	put("secret", "other")
@@ -30,12 +32,11 @@ func testStoredSchedules(t *testing.T, b *broker.Broker, rl *relay.Relay) {
 	_, err := b.SetSchedulePaused(ctx, anyone, "mine.reports", hostile, true)
 	require.NoError(t, err)
 
-	h := New(Config{
-		Broker: b, Relay: rl, NotReady: func() string { return "" },
-		Authenticate: func(*http.Request) (broker.Caller, error) {
-			return broker.Caller{Principal: &auth.Principal{Name: "user", Grants: []auth.Grant{{Role: auth.Observer, Pattern: "mine.*"}}}}, nil
+	h := New(withParts(b, rl, Config{
+		Authenticate: func(*http.Request) (access.Caller, error) {
+			return access.Caller{Principal: &auth.Principal{Name: "user", Grants: []auth.Grant{{Role: auth.Observer, Pattern: "mine.*"}}}}, nil
 		},
-	})
+	}))
 	get := func(url string) string {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, url, nil))

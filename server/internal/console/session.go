@@ -10,11 +10,12 @@ import (
 
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 const (
-	// sessionCookie holds the id of a session in broker.Sessions until the browser closes.
+	// sessionCookie holds the id of a session in console.Sessions until the browser closes.
 	sessionCookie = "queuebox_session"
 	// attemptCookie holds the secret of a single sign-on in progress, and the page to show afterwards.
 	attemptCookie, attemptSeconds = "queuebox_sign_in", 600
@@ -40,13 +41,13 @@ func (c *console) authenticate(r *request) (err error) {
 	case session == "":
 		err = errSignedOut
 	case c.NotReady() != "" && r.http.URL.Path != "/system":
-		err = &broker.Error{Reason: broker.ReasonStorageUnavailable} // do not wait for a timeout
+		err = &api.Error{Reason: api.ReasonStorageUnavailable} // do not wait for a timeout
 	default:
 		// console.js marks the requests that it makes by itself.
 		active := r.http.URL.Query().Get("done") != "refresh"
 		r.CanSignOut = true
 		r.caller.FairnessKey = r.http.RemoteAddr
-		r.caller.Principal, err = c.Broker.ResumeSession(r.ctx, session, active, c.Authenticator.Resolve)
+		r.caller.Principal, err = c.Sessions.ResumeSession(r.ctx, session, active, c.Authenticator.Resolve)
 	}
 	if err != nil {
 		return err
@@ -78,7 +79,7 @@ type signInPage struct {
 
 // askToSignIn responds to a request whose authentication failed with err.
 func (c *console) askToSignIn(r *request, err error) {
-	if e, ok := errors.AsType[*broker.Error](err); ok && e.Reason == broker.ReasonStorageUnavailable {
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Reason == api.ReasonStorageUnavailable {
 		r.caller.Principal = &auth.Principal{}
 		c.render(r, http.StatusServiceUnavailable, "unavailable", "the server cannot verify your session until it is ready and can read the database")
 		return
@@ -87,7 +88,7 @@ func (c *console) askToSignIn(r *request, err error) {
 	// (Sec-Fetch-Dest: empty). When a refresh is rejected, the script reloads the page. The reload
 	// must still send the cookie, so that the sign-in page can show why the session has ended.
 	err = c.audited(r, "Console", err)
-	if r.CanSignOut && broker.AsError(err).Reason == broker.ReasonUnauthenticated && r.http.Header.Get("Sec-Fetch-Dest") != "empty" {
+	if r.CanSignOut && api.AsError(err).Reason == api.ReasonUnauthenticated && r.http.Header.Get("Sec-Fetch-Dest") != "empty" {
 		setCookie(r, sessionCookie, "", -1)
 	}
 	next := "/"
@@ -113,10 +114,10 @@ func (c *console) audited(r *request, action string, err error) error {
 	case !ok:
 		return err
 	case e.Cause == authn.Unavailable:
-		return &broker.Error{Reason: broker.ReasonIssuerUnavailable, Message: e.Message}
+		return &api.Error{Reason: api.ReasonIssuerUnavailable, Message: e.Message}
 	}
-	c.Broker.AuthenticationFailed(r.ctx, action, e.Message)
-	return &broker.Error{Reason: broker.ReasonUnauthenticated, Message: e.Message}
+	c.Access.AuthenticationFailed(r.ctx, action, e.Message)
+	return &api.Error{Reason: api.ReasonUnauthenticated, Message: e.Message}
 }
 
 // signInStep runs h, which returns the page that the user wants, and sends the browser to that page
@@ -197,7 +198,7 @@ func (c *console) startSession(r *request, identity []byte) error {
 	if err != nil {
 		return err
 	}
-	id, err := c.Broker.StartSession(r.ctx, broker.Caller{Principal: p}, identity)
+	id, err := c.Sessions.StartSession(r.ctx, access.Caller{Principal: p}, identity)
 	if err == nil {
 		setCookie(r, sessionCookie, id, 0)
 	}
@@ -206,7 +207,7 @@ func (c *console) startSession(r *request, identity []byte) error {
 
 func (c *console) signOut(r *request) (next string, err error) {
 	setCookie(r, sessionCookie, "", -1)
-	return "/", c.Broker.EndSession(r.ctx, cookieValue(r.http, sessionCookie), c.Authenticator.Resolve)
+	return "/", c.Sessions.EndSession(r.ctx, cookieValue(r.http, sessionCookie), c.Authenticator.Resolve)
 }
 
 func cookieValue(r *http.Request, name string) string {

@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -101,9 +102,9 @@ func (s *setting) parse(text string) (err error) {
 		}
 	}
 	if _, ok := errors.AsType[*strconv.NumError](err); ok {
-		return broker.InvalidField(broker.ReasonInvalidArgument, s.Name, "is %q, which is not a valid number for this setting", text)
+		return api.InvalidField(api.ReasonInvalidArgument, s.Name, "is %q, which is not a valid number for this setting", text)
 	} else if err != nil {
-		return broker.InvalidField(broker.ReasonInvalidArgument, s.Name, "%v", err)
+		return api.InvalidField(api.ReasonInvalidArgument, s.Name, "%v", err)
 	}
 	return nil
 }
@@ -130,15 +131,15 @@ type settingsForm struct {
 }
 
 func (c *console) settings(r *request) error {
-	q, err := c.Broker.GetQueue(r.ctx, r.caller, r.Queue)
+	q, err := c.Admin.GetQueue(r.ctx, r.caller, r.Queue)
 	if err != nil {
 		return err
 	}
-	return c.show(r, "settings", settingsForm{settingValues(&q.QueueSettings), broker.ETag(q)})
+	return c.show(r, "settings", settingsForm{settingValues(&q.QueueSettings), admin.ETag(q)})
 }
 
 func (c *console) saveSettings(r *request) error {
-	q, err := c.Broker.GetQueue(r.ctx, r.caller, r.Queue)
+	q, err := c.Admin.GetQueue(r.ctx, r.caller, r.Queue)
 	if err != nil {
 		return err
 	}
@@ -154,7 +155,7 @@ func (c *console) saveSettings(r *request) error {
 		}
 	}
 	if err == nil && len(changed) > 0 {
-		_, err = c.Broker.UpdateQueue(r.ctx, r.caller, broker.QueueSpec{Name: r.Queue, Settings: q.QueueSettings, HasRetry: true, ETag: form.ETag}, slices.Compact(changed))
+		_, err = c.Admin.UpdateQueue(r.ctx, r.caller, api.QueueSpec{Name: r.Queue, Settings: q.QueueSettings, HasRetry: true, ETag: form.ETag}, slices.Compact(changed))
 	}
 	if err != nil {
 		return c.reject(r, err, "settings", form)

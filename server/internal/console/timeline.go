@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -34,7 +34,7 @@ func timeline(m *storage.Message, now time.Time) []event {
 	attempt := func(outcome, tone string, end time.Time) event {
 		return event{Title: fmt.Sprintf("Attempt %d %s", m.Attempt, outcome), Tone: tone, Time: m.ClaimTime, Worker: m.WorkerID, Took: elapsed(m.ClaimTime, end)}
 	}
-	switch state := broker.StateName(m.State); {
+	switch state := api.StateName(m.State); {
 	case state == "processing" && m.LeaseEnd.Before(now):
 		return append(events, attempt("lost its lease", "bad", m.LeaseEnd))
 	case state == "processing":

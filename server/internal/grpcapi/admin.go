@@ -5,22 +5,32 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/schedule"
 	"github.com/queuebox/queuebox/storage"
 )
 
 type adminService struct {
 	queueboxv1.UnimplementedAdminServiceServer
 	*connections
-	broker *broker.Broker
-	shares *shares
+	access         *access.Control
+	broker         *broker.Broker
+	admin          *admin.Admin
+	scheduler      *schedule.Scheduler
+	diagnoser      *diagnosis.Diagnoser
+	replayRejected replayFunc
+	shares         *shares
 }
 
 func (s *adminService) CreateQueue(ctx context.Context, req *queueboxv1.CreateQueueRequest) (*queueboxv1.CreateQueueResponse, error) {
 	if req.GetQueue().GetCreateTime() != nil {
 		return nil, invalidField("queue.create_time", "is set by the server; leave it unset")
 	}
-	q, err := s.broker.CreateQueue(ctx, s.caller(ctx), fromQueue(req.GetQueue()))
+	q, err := s.admin.CreateQueue(ctx, s.caller(ctx), fromQueue(req.GetQueue()))
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +38,7 @@ func (s *adminService) CreateQueue(ctx context.Context, req *queueboxv1.CreateQu
 }
 
 func (s *adminService) GetQueue(ctx context.Context, req *queueboxv1.GetQueueRequest) (*queueboxv1.GetQueueResponse, error) {
-	q, err := s.broker.GetQueue(ctx, s.caller(ctx), req.GetQueue())
+	q, err := s.admin.GetQueue(ctx, s.caller(ctx), req.GetQueue())
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +46,7 @@ func (s *adminService) GetQueue(ctx context.Context, req *queueboxv1.GetQueueReq
 }
 
 func (s *adminService) UpdateQueue(ctx context.Context, req *queueboxv1.UpdateQueueRequest) (*queueboxv1.UpdateQueueResponse, error) {
-	q, err := s.broker.UpdateQueue(ctx, s.caller(ctx), fromQueue(req.GetQueue()), req.GetUpdateMask().GetPaths())
+	q, err := s.admin.UpdateQueue(ctx, s.caller(ctx), fromQueue(req.GetQueue()), req.GetUpdateMask().GetPaths())
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +54,7 @@ func (s *adminService) UpdateQueue(ctx context.Context, req *queueboxv1.UpdateQu
 }
 
 func (s *adminService) PauseQueue(ctx context.Context, req *queueboxv1.PauseQueueRequest) (*queueboxv1.PauseQueueResponse, error) {
-	q, err := s.broker.SetPaused(ctx, s.caller(ctx), req.GetQueue(), true)
+	q, err := s.admin.SetPaused(ctx, s.caller(ctx), req.GetQueue(), true)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +62,7 @@ func (s *adminService) PauseQueue(ctx context.Context, req *queueboxv1.PauseQueu
 }
 
 func (s *adminService) DeleteQueue(ctx context.Context, req *queueboxv1.DeleteQueueRequest) (*queueboxv1.DeleteQueueResponse, error) {
-	q, err := s.broker.DeleteQueue(ctx, s.caller(ctx), req.GetQueue(), req.GetForce())
+	q, err := s.admin.DeleteQueue(ctx, s.caller(ctx), req.GetQueue(), req.GetForce())
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +70,7 @@ func (s *adminService) DeleteQueue(ctx context.Context, req *queueboxv1.DeleteQu
 }
 
 func (s *adminService) ResumeQueue(ctx context.Context, req *queueboxv1.ResumeQueueRequest) (*queueboxv1.ResumeQueueResponse, error) {
-	q, err := s.broker.SetPaused(ctx, s.caller(ctx), req.GetQueue(), false)
+	q, err := s.admin.SetPaused(ctx, s.caller(ctx), req.GetQueue(), false)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +78,7 @@ func (s *adminService) ResumeQueue(ctx context.Context, req *queueboxv1.ResumeQu
 }
 
 func (s *adminService) ListQueues(ctx context.Context, req *queueboxv1.ListQueuesRequest) (*queueboxv1.ListQueuesResponse, error) {
-	qs, next, err := s.broker.ListQueues(ctx, s.caller(ctx), broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
+	qs, next, err := s.admin.ListQueues(ctx, s.caller(ctx), api.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +86,7 @@ func (s *adminService) ListQueues(ctx context.Context, req *queueboxv1.ListQueue
 }
 
 func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQueueStatsRequest) (*queueboxv1.GetQueueStatsResponse, error) {
-	st, err := s.broker.QueueStats(ctx, s.caller(ctx), req.GetQueue())
+	st, err := s.admin.QueueStats(ctx, s.caller(ctx), req.GetQueue())
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +110,7 @@ func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessag
 			return nil, err
 		}
 	}
-	m, err := s.broker.FindMessage(ctx, s.caller(ctx), fromTarget(req), req.GetIncludePayload())
+	m, err := s.admin.FindMessage(ctx, s.caller(ctx), fromTarget(req), req.GetIncludePayload())
 	if err != nil {
 		return nil, err
 	}
@@ -119,9 +129,9 @@ func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMes
 	if err != nil {
 		return nil, err
 	}
-	ms, next, err := s.broker.ListMessages(ctx, s.caller(ctx), broker.ListRequest{
+	ms, next, err := s.admin.ListMessages(ctx, s.caller(ctx), admin.ListRequest{
 		Queue: req.GetQueue(), Filter: filter, IncludePayload: req.GetIncludePayload(),
-		Page: broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()},
+		Page: api.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()},
 	})
 	if err != nil {
 		return nil, err
@@ -131,7 +141,7 @@ func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMes
 }
 
 func (s *adminService) ExplainMessage(ctx context.Context, req *queueboxv1.ExplainMessageRequest) (*queueboxv1.ExplainMessageResponse, error) {
-	x, err := s.broker.ExplainMessage(ctx, s.caller(ctx), fromTarget(req))
+	x, err := s.diagnoser.ExplainMessage(ctx, s.caller(ctx), fromTarget(req))
 	if err != nil {
 		return nil, err
 	}
@@ -154,8 +164,8 @@ func (s *adminService) RedriveMessages(ctx context.Context, req *queueboxv1.Redr
 	if err != nil {
 		return nil, err
 	}
-	res, err := s.broker.Redrive(ctx, s.caller(ctx), broker.RedriveRequest{
-		BulkRequest: broker.BulkRequest{
+	res, err := s.admin.Redrive(ctx, s.caller(ctx), admin.RedriveRequest{
+		BulkRequest: admin.BulkRequest{
 			Queue: req.GetQueue(), Filter: filter, MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 		},
 		MaxAttempts: req.GetMaxAttempts(), Spread: fromMillis(req.GetSpreadMs()),
@@ -171,8 +181,8 @@ func (s *adminService) RescheduleMessages(ctx context.Context, req *queueboxv1.R
 	if err != nil {
 		return nil, err
 	}
-	res, err := s.broker.Reschedule(ctx, s.caller(ctx), broker.RescheduleRequest{
-		BulkRequest: broker.BulkRequest{
+	res, err := s.admin.Reschedule(ctx, s.caller(ctx), admin.RescheduleRequest{
+		BulkRequest: admin.BulkRequest{
 			Queue: req.GetQueue(), Filter: filter, MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 		},
 		Delay: fromMillis(req.GetDelayMs()), AvailableTime: fromTime(req.GetAvailableTime()),
@@ -188,7 +198,7 @@ func (s *adminService) PurgeMessages(ctx context.Context, req *queueboxv1.PurgeM
 	if err != nil {
 		return nil, err
 	}
-	res, err := s.broker.Purge(ctx, s.caller(ctx), broker.BulkRequest{
+	res, err := s.admin.Purge(ctx, s.caller(ctx), admin.BulkRequest{
 		Queue: req.GetQueue(), Filter: filter, MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 	})
 	if err != nil {
@@ -198,18 +208,18 @@ func (s *adminService) PurgeMessages(ctx context.Context, req *queueboxv1.PurgeM
 }
 
 func (s *adminService) GetServerInfo(ctx context.Context, _ *queueboxv1.GetServerInfoRequest) (*queueboxv1.GetServerInfoResponse, error) {
-	info, err := s.broker.Info(ctx, s.caller(ctx))
+	info, err := s.admin.Info(ctx, s.caller(ctx))
 	if err != nil {
 		return nil, err
 	}
 	return &queueboxv1.GetServerInfoResponse{
 		Version: info.Version, Storage: info.Storage, MaxPayloadBytes: info.MaxPayloadBytes, MaxWaitMs: info.MaxWait.Milliseconds(),
-		MaxClaimMessages: broker.MaxClaimMessages, MaxBatchItems: broker.MaxBatchItems, ServerTime: toTime(info.Now),
+		MaxClaimMessages: api.MaxClaimMessages, MaxBatchItems: api.MaxBatchItems, ServerTime: toTime(info.Now),
 	}, nil
 }
 
 func (s *adminService) WhoAmI(ctx context.Context, _ *queueboxv1.WhoAmIRequest) (*queueboxv1.WhoAmIResponse, error) {
-	p, err := s.broker.WhoAmI(ctx, s.caller(ctx))
+	p, err := s.access.WhoAmI(ctx, s.caller(ctx))
 	if err != nil {
 		return nil, err
 	}
@@ -224,7 +234,7 @@ func (s *adminService) WhoAmI(ctx context.Context, _ *queueboxv1.WhoAmIRequest) 
 
 //nolint:revive // the name is generated
 func (s *adminService) GetTransactionSql(ctx context.Context, req *queueboxv1.GetTransactionSqlRequest) (*queueboxv1.GetTransactionSqlResponse, error) {
-	res, dialect, err := s.broker.TransactionSQL(ctx, s.caller(ctx), req.GetQueue())
+	res, dialect, err := s.admin.TransactionSQL(ctx, s.caller(ctx), req.GetQueue())
 	if err != nil {
 		return nil, err
 	}
@@ -242,22 +252,22 @@ type targetRequest interface {
 	GetIdempotencyKey() string
 }
 
-func fromTarget(req targetRequest) broker.Target {
-	return broker.Target{Queue: req.GetQueue(), MessageID: req.GetMessageId(), IdempotencyKey: req.GetIdempotencyKey()}
+func fromTarget(req targetRequest) api.Target {
+	return api.Target{Queue: req.GetQueue(), MessageID: req.GetMessageId(), IdempotencyKey: req.GetIdempotencyKey()}
 }
 
-// fromFilter refuses a text condition that is present but empty, which a broker.Filter would treat
+// fromFilter refuses a text condition that is present but empty, which a api.Filter would treat
 // as absent (M2).
-func fromFilter(f *queueboxv1.MessageFilter) (broker.Filter, error) {
+func fromFilter(f *queueboxv1.MessageFilter) (api.Filter, error) {
 	m := f.ProtoReflect()
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		field := fields.Get(i)
 		if m.Has(field) && m.Get(field).Interface() == "" {
-			return broker.Filter{}, invalidField("filter."+string(field.Name()), "is empty; give it a value or omit it")
+			return api.Filter{}, invalidField("filter."+string(field.Name()), "is empty; give it a value or omit it")
 		}
 	}
-	return broker.Filter{
+	return api.Filter{
 		States: convertAll(f.GetStates(), fromState), DeadReasons: convertAll(f.GetDeadReasons(), fromEnum[storage.DeadReason]),
 		OrderingKey: f.GetOrderingKey(), GroupKey: f.GetGroupKey(), ReasonCodes: f.GetReasonCodes(), ErrorContains: f.GetErrorContains(),
 		WorkerID: f.GetWorkerId(), MessageIDs: f.GetMessageIds(), Attributes: f.GetAttributes(),
@@ -265,9 +275,9 @@ func fromFilter(f *queueboxv1.MessageFilter) (broker.Filter, error) {
 	}, nil
 }
 
-func fromQueue(q *queueboxv1.Queue) broker.QueueSpec {
+func fromQueue(q *queueboxv1.Queue) api.QueueSpec {
 	p := q.GetRetryPolicy()
-	return broker.QueueSpec{Name: q.GetQueue(), ETag: q.GetEtag(), HasRetry: p != nil, Settings: storage.QueueSettings{
+	return api.QueueSpec{Name: q.GetQueue(), ETag: q.GetEtag(), HasRetry: p != nil, Settings: storage.QueueSettings{
 		Paused:       q.GetPaused(),
 		DefaultLease: fromMillis(q.GetDefaultLeaseMs()),
 		MinLease:     fromMillis(q.GetMinLeaseMs()),
@@ -306,7 +316,7 @@ func toQueue(q storage.Queue) *queueboxv1.Queue {
 		CompletedRetentionMs: q.CompletedRetention.Milliseconds(),
 		DeadRetentionMs:      q.DeadRetention.Milliseconds(),
 		CreateTime:           toTime(q.CreateTime),
-		Etag:                 broker.ETag(q),
+		Etag:                 admin.ETag(q),
 		MaxMessages:          q.MaxMessages,
 		MaxAttemptDurationMs: q.MaxAttemptDuration.Milliseconds(),
 

@@ -20,8 +20,10 @@ import (
 
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
+	"github.com/queuebox/queuebox/server/internal/telemetry"
 )
 
 // authResultKey is the context key for an RPC's *auth.Principal or its authentication error.
@@ -37,7 +39,8 @@ func principalOf(ctx context.Context) *auth.Principal {
 // authenticator applies an authn.Authenticator to a gRPC server.
 type authenticator struct {
 	*authn.Authenticator
-	broker *broker.Broker
+	access  *access.Control
+	metrics *telemetry.Metrics
 }
 
 // options returns the server options that install the transport credentials and the connection
@@ -93,11 +96,11 @@ func (a authenticator) rejection(ctx context.Context, method string) error {
 		return err
 	}
 	if e.Cause == authn.Unavailable {
-		return &broker.Error{Reason: broker.ReasonIssuerUnavailable, Message: e.Message}
+		return &api.Error{Reason: api.ReasonIssuerUnavailable, Message: e.Message}
 	}
-	a.broker.AuthenticationFailed(ctx, fmt.Sprintf("%.64s", method), e.Message) // truncate the name, which the client controls
-	return &broker.Error{
-		Reason: broker.ReasonUnauthenticated, Message: e.Message, Metadata: map[string]string{"cause": strings.ToUpper(string(e.Cause))},
+	a.access.AuthenticationFailed(ctx, fmt.Sprintf("%.64s", method), e.Message) // truncate the name, which the client controls
+	return &api.Error{
+		Reason: api.ReasonUnauthenticated, Message: e.Message, Metadata: map[string]string{"cause": strings.ToUpper(string(e.Cause))},
 	}
 }
 
@@ -115,7 +118,7 @@ func (a authenticator) withResult(ctx context.Context) context.Context {
 func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err error) {
 	defer func() {
 		if p := recover(); p != nil { // admit runs outside the recovery interceptor
-			err = a.broker.Recovered(p)
+			err = a.metrics.Recovered(p)
 		}
 	}()
 	if header := metadata.ValueFromIncomingContext(ctx, "authorization"); len(header) > 0 {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
 )
 
 // connections holds the Caller of each accepted connection. It identifies a connection by the
@@ -23,17 +23,17 @@ import (
 type connections struct {
 	now            func() time.Time
 	reconnectAfter time.Duration
-	callers        sync.Map // net.Addr to broker.Caller
+	callers        sync.Map // net.Addr to access.Caller
 }
 
 // caller returns a Caller that describes an RPC's connection and principal.
-func (c *connections) caller(ctx context.Context) (caller broker.Caller) {
+func (c *connections) caller(ctx context.Context) (caller access.Caller) {
 	if p, ok := peer.FromContext(ctx); ok {
 		if v, ok := c.callers.Load(p.Addr); ok {
-			if v.(broker.Caller).Peer == nil {
+			if v.(access.Caller).Peer == nil {
 				v = c.addPeer(ctx, p.Addr, v)
 			}
-			caller = v.(broker.Caller)
+			caller = v.(access.Caller)
 		} else if ctx.Value(gatewayKey{}) != nil {
 			return gatewayCaller(ctx)
 		}
@@ -45,25 +45,25 @@ func (c *connections) caller(ctx context.Context) (caller broker.Caller) {
 // maxUserAgentBytes limits the length of the user agent that is reported for a worker.
 const maxUserAgentBytes = 128
 
-func newPeer(ctx context.Context, addr net.Addr) *broker.Peer {
+func newPeer(ctx context.Context, addr net.Addr) *access.Peer {
 	agent := strings.Join(metadata.ValueFromIncomingContext(ctx, "user-agent"), " ")
 	agent = strings.ToValidUTF8(strings.Clone(agent[:min(len(agent), maxUserAgentBytes)]), "")
-	return &broker.Peer{Address: addr.String(), UserAgent: agent}
+	return &access.Peer{Address: addr.String(), UserAgent: agent}
 }
 
 // addPeer replaces a connection's stored Caller with a copy that has a Peer, and returns the copy.
 // Building a Peer from an RPC's metadata allocates memory, so later RPCs reuse the stored Peer.
 func (c *connections) addPeer(ctx context.Context, addr net.Addr, stored any) any {
-	caller := stored.(broker.Caller)
+	caller := stored.(access.Caller)
 	caller.Peer = newPeer(ctx, addr)
 	c.callers.CompareAndSwap(addr, stored, caller)
 	return caller
 }
 
-// track creates the broker.Caller for a new connection and stores it under addr. The entry is
+// track creates the access.Caller for a new connection and stores it under addr. The entry is
 // removed when conn is garbage collected.
 func track[T any](c *connections, conn *T, addr net.Addr) {
-	caller := broker.Caller{FairnessKey: addr}
+	caller := access.Caller{FairnessKey: addr}
 	if c.reconnectAfter > 0 {
 		caller.ReconnectAt = c.now().Add(c.reconnectAfter)
 	}

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
 
@@ -242,7 +242,7 @@ func unknownFields(msg proto.Message) error {
 	var err error
 	walkUnknown(msg.ProtoReflect(), "", func(path string, num protowire.Number) {
 		if err == nil {
-			err = broker.InvalidField(broker.ReasonUnimplemented, fmt.Sprintf("%s%d", path, num),
+			err = api.InvalidField(api.ReasonUnimplemented, fmt.Sprintf("%s%d", path, num),
 				"is not a field that this server version supports; leave it unset or upgrade the server")
 		}
 	})

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 // slowDecode is a simple, reflection-based reference implementation of requestCodec.decode.
@@ -204,9 +204,9 @@ func (t *slowCounter) message(data []byte, desc protoreflect.MessageDescriptor, 
 		}
 		name := path + string(fd.Name())
 		if fd.Cardinality() == protoreflect.Repeated {
-			limit := broker.MaxBatchItems
+			limit := api.MaxBatchItems
 			if fd.IsMap() {
-				limit = broker.MaxAttributes
+				limit = api.MaxAttributes
 			}
 			more := slowEntries(fd, typ, value)
 			seen[num] += more

@@ -8,7 +8,8 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -38,7 +39,7 @@ func allocate[T any](n int) []*T {
 }
 
 func invalidField(field, format string, args ...any) error {
-	return broker.InvalidField(broker.ReasonInvalidArgument, field, format, args...)
+	return api.InvalidField(api.ReasonInvalidArgument, field, format, args...)
 }
 
 // fromMillis converts milliseconds to a Duration, clamping values that would overflow.
@@ -103,8 +104,8 @@ func fromState(s queueboxv1.MessageState) storage.State {
 	return -1
 }
 
-func fromEnqueue(r *queueboxv1.EnqueueRequest) broker.NewMessage {
-	return broker.NewMessage{
+func fromEnqueue(r *queueboxv1.EnqueueRequest) storage.NewMessage {
+	return storage.NewMessage{
 		Queue:          r.GetQueue(),
 		Payload:        r.GetPayload(),
 		ContentType:    r.GetContentType(),

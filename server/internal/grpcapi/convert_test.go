@@ -2,9 +2,7 @@ package grpcapi
 
 import (
 	"math"
-	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -16,9 +14,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
 func TestWireBytesBoundsEncodedSize(t *testing.T) {
@@ -35,20 +34,9 @@ func TestWireBytesBoundsEncodedSize(t *testing.T) {
 
 	// Enqueue through a real broker, which stores its size estimate in the message's WireBytes
 	// field.
-	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
-	require.NoError(t, err)
-	cfg := broker.DefaultConfig()
-	cfg.Store = store
-	b, err := broker.New(cfg)
-	require.NoError(t, err)
-	var wg sync.WaitGroup
-	wg.Go(func() { b.Run(t.Context()) })
-	t.Cleanup(func() {
-		wg.Wait()
-		require.NoError(t, store.Close())
-	})
-	ms := []broker.NewMessage{fromEnqueue(req)}
-	_, err = b.Enqueue(t.Context(), broker.Caller{}, ms)
+	b := replicatest.New(t)
+	ms := []storage.NewMessage{fromEnqueue(req)}
+	_, err := b.Enqueue(t.Context(), access.Caller{}, ms)
 	require.NoError(t, err)
 	require.LessOrEqual(t, int64(proto.Size(&queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{full}})), ms[0].WireBytes)
 }
@@ -75,7 +63,7 @@ func TestProtoFileOptions(t *testing.T) {
 // The names are the labels of queuebox_problem.
 func TestCausesHaveTheNamesOfTheAPI(t *testing.T) {
 	for number, name := range queueboxv1.QueueCause_name {
-		require.Equal(t, name, "QUEUE_CAUSE_"+strings.ToUpper(broker.QueueCause(number).String()))
+		require.Equal(t, name, "QUEUE_CAUSE_"+strings.ToUpper(api.QueueCause(number).String()))
 	}
-	require.Len(t, queueboxv1.QueueCause_name, int(broker.CauseRepeatedReleases)+1, "if a new cause has an alert, problemsByLabel must always export it")
+	require.Len(t, queueboxv1.QueueCause_name, int(api.CauseRepeatedReleases)+1, "if a new cause has an alert, problemsByLabel must always export it")
 }

@@ -4,15 +4,15 @@ import (
 	"context"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 )
 
 func (s *adminService) ExplainQueue(ctx context.Context, req *queueboxv1.ExplainQueueRequest) (*queueboxv1.ExplainQueueResponse, error) {
-	x, err := s.broker.ExplainQueue(ctx, s.caller(ctx), req.GetQueue())
+	x, err := s.diagnoser.ExplainQueue(ctx, s.caller(ctx), req.GetQueue())
 	if err != nil {
 		return nil, err
 	}
-	findings := convertAll(x.Findings, func(f broker.QueueFinding) *queueboxv1.QueueFinding {
+	findings := convertAll(x.Findings, func(f diagnosis.QueueFinding) *queueboxv1.QueueFinding {
 		return &queueboxv1.QueueFinding{
 			Cause: queueboxv1.QueueCause(f.Cause), Problem: f.Problem, Description: f.Description, Command: f.Command,
 			MessageId: f.MessageID, WorkerId: f.WorkerID, RunningMs: f.Running.Milliseconds(),
@@ -22,11 +22,11 @@ func (s *adminService) ExplainQueue(ctx context.Context, req *queueboxv1.Explain
 }
 
 func (s *adminService) ListWorkers(ctx context.Context, req *queueboxv1.ListWorkersRequest) (*queueboxv1.ListWorkersResponse, error) {
-	list, err := s.broker.ListWorkers(ctx, s.caller(ctx), req.GetQueue(), req.GetPageToken())
+	list, err := s.diagnoser.ListWorkers(ctx, s.caller(ctx), req.GetQueue(), req.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
-	workers := convertAll(list.Workers, func(w broker.WorkerInfo) *queueboxv1.Worker {
+	workers := convertAll(list.Workers, func(w diagnosis.WorkerInfo) *queueboxv1.Worker {
 		return &queueboxv1.Worker{
 			WorkerId: w.ID, Queue: w.Queue, Replica: w.Replica, Principal: w.Principal, Address: w.Address, UserAgent: w.UserAgent,
 			Connected: w.Connected, FreeSlots: w.FreeSlots, HeldCount: w.Held, LastSeenTime: toTime(w.LastSeen),

@@ -17,7 +17,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 // Gateway lets the HTTP transport call the unary RPCs in process. Its calls use the same handlers,
@@ -101,20 +102,20 @@ func (g *Gateway) Authenticate(ctx context.Context, action string) (context.Cont
 func (*Gateway) Principal(ctx context.Context) *auth.Principal { return principalOf(ctx) }
 
 // Caller describes the client of a request that Authenticate has accepted.
-func (*Gateway) Caller(ctx context.Context) broker.Caller { return gatewayCaller(ctx) }
+func (*Gateway) Caller(ctx context.Context) access.Caller { return gatewayCaller(ctx) }
 
-func gatewayCaller(ctx context.Context) broker.Caller {
+func gatewayCaller(ctx context.Context) access.Caller {
 	p, _ := peer.FromContext(ctx)
-	return broker.Caller{Principal: principalOf(ctx), FairnessKey: p.Addr.String(), Peer: newPeer(ctx, p.Addr)}
+	return access.Caller{Principal: principalOf(ctx), FairnessKey: p.Addr.String(), Peer: newPeer(ctx, p.Addr)}
 }
 
-// Report converts err to a gRPC code and a broker.Error for the client. For an internal or storage
+// Report converts err to a gRPC code and a api.Error for the client. For an internal or storage
 // error, it logs the underlying cause, which the client must not see. If err is due to the
 // cancellation or timeout of the request, the returned error's Reason is empty.
-func (g *Gateway) Report(ctx context.Context, err error) (codes.Code, *broker.Error) {
+func (g *Gateway) Report(ctx context.Context, err error) (codes.Code, *api.Error) {
 	if interrupted(ctx, err) {
 		st := status.FromContextError(ctx.Err())
-		return st.Code(), &broker.Error{Message: st.Message()}
+		return st.Code(), &api.Error{Message: st.Message()}
 	}
 	e := g.mapper.report(ctx, err)
 	return codeOf(e.Reason), e

@@ -5,16 +5,16 @@ import (
 	"math"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 )
 
 func (s *adminService) ListGroups(ctx context.Context, req *queueboxv1.ListGroupsRequest) (*queueboxv1.ListGroupsResponse, error) {
-	groups, err := s.broker.ListGroups(ctx, s.caller(ctx), req.GetQueue(), int(req.GetMaxGroups()))
+	groups, err := s.diagnoser.ListGroups(ctx, s.caller(ctx), req.GetQueue(), int(req.GetMaxGroups()))
 	if err != nil {
 		return nil, err
 	}
-	return &queueboxv1.ListGroupsResponse{Groups: convertAll(groups, func(g broker.Group) *queueboxv1.Group {
+	return &queueboxv1.ListGroupsResponse{Groups: convertAll(groups, func(g diagnosis.Group) *queueboxv1.Group {
 		return &queueboxv1.Group{
 			GroupKey: g.Name, AdmittedCount: g.Admitted, WaitingCount: g.Waiting, CallbackCount: g.Callbacks, Limit: toGroupLimit(g.Limit),
 		}

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
 
@@ -63,7 +63,7 @@ func refuseCompression(ctx context.Context) error {
 	if !ok || s.RecvCompress() == "" || s.RecvCompress() == encoding.Identity {
 		return nil
 	}
-	return &broker.Error{Reason: broker.ReasonUnimplemented, Message: "grpc-encoding " + s.RecvCompress() + " is not supported; disable compression in the client"}
+	return &api.Error{Reason: api.ReasonUnimplemented, Message: "grpc-encoding " + s.RecvCompress() + " is not supported; disable compression in the client"}
 }
 
 // limitedRegistrar registers the health and reflection services so that their requests and

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 // callLog logs one line per finished RPC. It builds the attributes only if the level is enabled. It
@@ -92,13 +92,13 @@ func audited(code codes.Code, err error) bool {
 		// interceptor of a program that embeds the server, and is not audited.
 		return errorFields(err) != nil
 	case codes.ResourceExhausted:
-		return slices.ContainsFunc(errorFields(err), slog.String("reason", string(broker.ReasonPrincipalLimit)).Equal)
+		return slices.ContainsFunc(errorFields(err), slog.String("reason", string(api.ReasonPrincipalLimit)).Equal)
 	default:
 		return false
 	}
 }
 
-// Origin returns the client address and request id of an RPC, for broker.Config.Origin.
+// Origin returns the client address and request id of an RPC, for options.Options.Origin.
 func Origin(ctx context.Context) (address, id string) {
 	if p, ok := peer.FromContext(ctx); ok {
 		address = p.Addr.String()
@@ -128,7 +128,7 @@ func callLevel(code codes.Code) slog.Level {
 func requestAttrs(req any) []slog.Attr {
 	var f []slog.Attr
 	add := func(key, value string) {
-		if value != "" && len(value) <= broker.MaxNameBytes {
+		if value != "" && len(value) <= api.MaxNameBytes {
 			f = append(f, slog.String(key, value))
 		}
 	}

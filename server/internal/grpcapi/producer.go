@@ -6,7 +6,8 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -14,6 +15,7 @@ type producerService struct {
 	queueboxv1.UnimplementedProducerServiceServer
 	*connections
 	broker *broker.Broker
+	admin  *admin.Admin
 }
 
 func (s *producerService) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
@@ -82,7 +84,7 @@ func (s *producerService) DeclareQueue(ctx context.Context, req *queueboxv1.Decl
 		return new(fromMillis(*ms))
 	}
 	//nolint:protogetter // the getters cannot tell an unset field from zero
-	res, err := s.broker.DeclareQueue(ctx, s.caller(ctx), broker.Declaration{
+	res, err := s.admin.DeclareQueue(ctx, s.caller(ctx), admin.Declaration{
 		Name: req.GetQueue(), MaxAttempts: req.MaxAttempts, MinBackoff: millis(req.MinBackoffMs), MaxBackoff: millis(req.MaxBackoffMs),
 		Multiplier: req.Multiplier, Jitter: req.Jitter, DefaultLease: millis(req.DefaultLeaseMs),
 		MaxInFlight: req.MaxInFlight, MaxClaimsPerSecond: req.MaxClaimsPerSecond, BlockOnDead: req.BlockOnDead,
@@ -93,7 +95,7 @@ func (s *producerService) DeclareQueue(ctx context.Context, req *queueboxv1.Decl
 	}
 	return &queueboxv1.DeclareQueueResponse{
 		Applied: res.Applied,
-		Differences: convertAll(res.Differences, func(d broker.Difference) *queueboxv1.SettingDifference {
+		Differences: convertAll(res.Differences, func(d admin.Difference) *queueboxv1.SettingDifference {
 			return &queueboxv1.SettingDifference{Field: d.Field, Declared: d.Declared, Stored: d.Stored}
 		}),
 	}, nil

@@ -5,12 +5,13 @@ import (
 	"strings"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
 func (s *adminService) ListRefusedMessages(ctx context.Context, req *queueboxv1.ListRefusedMessagesRequest) (*queueboxv1.ListRefusedMessagesResponse, error) {
-	list, err := s.broker.ListRefused(ctx, s.caller(ctx), req.GetQueue(), broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
+	list, err := s.admin.ListRefused(ctx, s.caller(ctx), req.GetQueue(), api.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +32,7 @@ func (s *adminService) ListRefusedMessages(ctx context.Context, req *queueboxv1.
 }
 
 func (s *adminService) ResolveRefusedMessages(ctx context.Context, req *queueboxv1.ResolveRefusedMessagesRequest) (*queueboxv1.ResolveRefusedMessagesResponse, error) {
-	n, next, err := s.broker.ResolveRefused(ctx, s.caller(ctx), broker.ResolveRequest{
+	n, next, err := s.admin.ResolveRefused(ctx, s.caller(ctx), admin.ResolveRequest{
 		Queue: req.GetQueue(), IdempotencyKey: req.GetIdempotencyKey(), All: req.GetAll(), Discard: req.GetDiscard(), PageToken: req.GetPageToken(),
 	})
 	if err != nil {

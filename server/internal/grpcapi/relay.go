@@ -4,21 +4,24 @@ import (
 	"context"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
 )
+
+type replayFunc = func(context.Context, access.Caller, admin.BulkRequest) (admin.BulkResult, error)
 
 func (s *adminService) ReplayMessages(ctx context.Context, req *queueboxv1.ReplayMessagesRequest) (*queueboxv1.ReplayMessagesResponse, error) {
 	filter, err := fromFilter(req.GetFilter())
 	if err != nil {
 		return nil, err
 	}
-	r := broker.BulkRequest{
+	r := admin.BulkRequest{
 		Queue: req.GetQueue(), Filter: filter, MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 		ResumeToken: req.GetResumeToken(),
 	}
-	replay := s.broker.Replay
+	replay := s.admin.Replay
 	if req.GetRejected() {
-		replay = s.broker.ReplayRejected
+		replay = s.replayRejected
 	}
 	res, err := replay(ctx, s.caller(ctx), r)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/share"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
 
@@ -19,7 +19,7 @@ const (
 	maxReads = 3
 	// freeItems is how many list items a gRPC request may have without reserving them. A full batch
 	// of renewals or settlements therefore never waits.
-	freeItems = 2 * broker.MaxBatchItems
+	freeItems = 2 * api.MaxBatchItems
 )
 
 // ActionClose is the action under which the audit log records a closed connection.
@@ -32,7 +32,7 @@ const (
 	LimitCredential  = "credential_ended" //nolint:gosec // a label
 )
 
-// Policy is the part of [broker.Broker] that decides who may hold memory and records refusals.
+// Policy is the part of [access.Control] that decides who may hold memory and records refusals.
 type Policy interface {
 	Precheck(ctx context.Context, p *auth.Principal, rpc string) error
 	Refused(ctx context.Context, p *auth.Principal, action, limit string)
@@ -74,9 +74,9 @@ func (r *Resource) Acquire(ctx context.Context, p *auth.Principal, rpc string, n
 
 // LimitError returns the error for a call that found no room in the named shared resource.
 func LimitError(p *auth.Principal, limit, advice string) error {
-	e := &broker.Error{Reason: broker.ReasonTooManyWaiters, Message: "the server reached its limit", Metadata: map[string]string{"limit": limit}}
+	e := &api.Error{Reason: api.ReasonTooManyWaiters, Message: "the server reached its limit", Metadata: map[string]string{"limit": limit}}
 	if p != nil {
-		e.Reason = broker.ReasonPrincipalLimit
+		e.Reason = api.ReasonPrincipalLimit
 		e.Message = fmt.Sprintf("principal %q reached its share", p.Name)
 	}
 	e.Message += fmt.Sprintf(" of %s; nothing changed; retry later, %s, or add a replica", limit, advice)

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 // This file checks the wire bytes of each request before it is decoded. An empty list item takes
@@ -69,9 +69,9 @@ func newPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullNam
 		if fd.Cardinality() == protoreflect.Repeated {
 			p.lists++
 			f.list = p.lists
-			f.limit = broker.MaxBatchItems
+			f.limit = api.MaxBatchItems
 			if isStringMap(fd) {
-				f.limit = broker.MaxAttributes
+				f.limit = api.MaxAttributes
 			}
 			f.packed = f.typ == protowire.VarintType || f.typ == protowire.Fixed32Type || f.typ == protowire.Fixed64Type
 		}

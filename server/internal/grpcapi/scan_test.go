@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 // Oversized lists must be rejected before decoding. An empty item takes only two bytes on the wire,
@@ -46,9 +46,9 @@ func TestScanRejectsOversizedLists(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var bad *broker.Error
+			var bad *api.Error
 			require.ErrorAs(t, scanRequest(tc.data, tc.msg), &bad)
-			require.Equal(t, broker.ReasonInvalidArgument, bad.Reason)
+			require.Equal(t, api.ReasonInvalidArgument, bad.Reason)
 			require.Equal(t, tc.field, bad.Field)
 		})
 	}

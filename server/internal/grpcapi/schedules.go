@@ -6,7 +6,8 @@ import (
 	"strconv"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/schedule"
 )
 
 // These list the broker's names for the values of ScheduleMissed and ScheduleOverlap, by number.
@@ -21,15 +22,15 @@ func enumName(names []string, n int) string {
 	return names[n]
 }
 
-func fromSchedule(s *queueboxv1.Schedule) broker.ScheduleSpec {
-	return broker.ScheduleSpec{
+func fromSchedule(s *queueboxv1.Schedule) schedule.Spec {
+	return schedule.Spec{
 		Queue: s.GetQueue(), Name: s.GetName(), Cron: s.GetCron(), TimeZone: s.GetTimeZone(), Every: fromMillis(s.GetEveryMs()),
 		CatchUp: fromMillis(s.GetCatchUpMs()), Missed: enumName(missedNames(), int(s.GetMissed())), Overlap: enumName(overlapNames(), int(s.GetOverlap())),
 		Payload: s.GetPayload(), ContentType: s.GetContentType(), Attributes: s.GetAttributes(), GroupKey: s.GetGroupKey(),
 	}
 }
 
-func toSchedule(s broker.Schedule) *queueboxv1.Schedule {
+func toSchedule(s schedule.Schedule) *queueboxv1.Schedule {
 	return &queueboxv1.Schedule{
 		Queue: s.Queue, Name: s.Name, Cron: s.Cron, TimeZone: s.TimeZone, EveryMs: s.Every.Milliseconds(), CatchUpMs: s.CatchUp.Milliseconds(),
 		Missed: queueboxv1.ScheduleMissed(slices.Index(missedNames(), s.Missed)), Overlap: queueboxv1.ScheduleOverlap(slices.Index(overlapNames(), s.Overlap)),
@@ -39,7 +40,7 @@ func toSchedule(s broker.Schedule) *queueboxv1.Schedule {
 }
 
 func (s *adminService) ListSchedules(ctx context.Context, req *queueboxv1.ListSchedulesRequest) (*queueboxv1.ListSchedulesResponse, error) {
-	page, token, err := s.broker.ListSchedules(ctx, s.caller(ctx), req.GetQueue(), broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
+	page, token, err := s.scheduler.ListSchedules(ctx, s.caller(ctx), req.GetQueue(), api.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +53,7 @@ func (s *adminService) GetSchedule(ctx context.Context, req *queueboxv1.GetSched
 			return nil, err
 		}
 	}
-	out, err := s.broker.GetSchedule(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), req.GetIncludePayload())
+	out, err := s.scheduler.GetSchedule(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), req.GetIncludePayload())
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +61,7 @@ func (s *adminService) GetSchedule(ctx context.Context, req *queueboxv1.GetSched
 }
 
 func (s *adminService) PutSchedule(ctx context.Context, req *queueboxv1.PutScheduleRequest) (*queueboxv1.PutScheduleResponse, error) {
-	out, err := s.broker.PutSchedule(ctx, s.caller(ctx), fromSchedule(req.GetSchedule()))
+	out, err := s.scheduler.PutSchedule(ctx, s.caller(ctx), fromSchedule(req.GetSchedule()))
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +69,7 @@ func (s *adminService) PutSchedule(ctx context.Context, req *queueboxv1.PutSched
 }
 
 func (s *adminService) DeleteSchedule(ctx context.Context, req *queueboxv1.DeleteScheduleRequest) (*queueboxv1.DeleteScheduleResponse, error) {
-	out, err := s.broker.DeleteSchedule(ctx, s.caller(ctx), req.GetQueue(), req.GetName())
+	out, err := s.scheduler.DeleteSchedule(ctx, s.caller(ctx), req.GetQueue(), req.GetName())
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +77,7 @@ func (s *adminService) DeleteSchedule(ctx context.Context, req *queueboxv1.Delet
 }
 
 func (s *adminService) PauseSchedule(ctx context.Context, req *queueboxv1.PauseScheduleRequest) (*queueboxv1.PauseScheduleResponse, error) {
-	out, err := s.broker.SetSchedulePaused(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), true)
+	out, err := s.scheduler.SetSchedulePaused(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), true)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +85,7 @@ func (s *adminService) PauseSchedule(ctx context.Context, req *queueboxv1.PauseS
 }
 
 func (s *adminService) ResumeSchedule(ctx context.Context, req *queueboxv1.ResumeScheduleRequest) (*queueboxv1.ResumeScheduleResponse, error) {
-	out, err := s.broker.SetSchedulePaused(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), false)
+	out, err := s.scheduler.SetSchedulePaused(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), false)
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +93,7 @@ func (s *adminService) ResumeSchedule(ctx context.Context, req *queueboxv1.Resum
 }
 
 func (s *adminService) RunSchedule(ctx context.Context, req *queueboxv1.RunScheduleRequest) (*queueboxv1.RunScheduleResponse, error) {
-	out, err := s.broker.RunSchedule(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), req.GetIdempotencyKey())
+	out, err := s.scheduler.RunSchedule(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), req.GetIdempotencyKey())
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +101,7 @@ func (s *adminService) RunSchedule(ctx context.Context, req *queueboxv1.RunSched
 }
 
 func (s *adminService) PreviewSchedule(ctx context.Context, req *queueboxv1.PreviewScheduleRequest) (*queueboxv1.PreviewScheduleResponse, error) {
-	out, err := s.broker.PreviewSchedule(ctx, s.caller(ctx), fromSchedule(req.GetSchedule()), int(req.GetCount()))
+	out, err := s.scheduler.PreviewSchedule(ctx, s.caller(ctx), fromSchedule(req.GetSchedule()), int(req.GetCount()))
 	if err != nil {
 		return nil, err
 	}

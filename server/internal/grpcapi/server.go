@@ -1,5 +1,5 @@
-// Package grpcapi serves a broker over gRPC. Its handlers only convert between protobuf and broker
-// types; validation and queue logic belong in package broker.
+// Package grpcapi serves a replica over gRPC. Its handlers only convert between protobuf and Go
+// types; validation and queue logic belong in the packages that they call.
 package grpcapi
 
 import (
@@ -21,8 +21,10 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/observe"
 	"github.com/queuebox/queuebox/server/authn"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
+	"github.com/queuebox/queuebox/server/internal/replica"
+	"github.com/queuebox/queuebox/server/options"
 )
 
 const (
@@ -48,15 +50,17 @@ func MaxRequestBytes(maxPayloadBytes int64) int64 { return maxPayloadBytes + rec
 
 // Config configures a Server.
 type Config struct {
-	broker.Config
+	options.Options
 	// MaxConnectionAge is the approximate lifetime of a connection. Zero means no limit.
 	MaxConnectionAge time.Duration
 	// Authenticator supplies TLS and verifies credentials. It must not be nil.
 	Authenticator *authn.Authenticator
 	// Limiter limits the connections and their buffers.
 	Limiter *connlimit.Limiter
-	// Options are applied after the built-in options.
-	Options []grpc.ServerOption
+	// ReplayRejected serves ReplayMessages for the events that the relay's sources rejected.
+	ReplayRejected replayFunc
+	// ServerOptions are applied after the built-in options.
+	ServerOptions []grpc.ServerOption
 }
 
 // Server is a gRPC server with the QueueBox, health and reflection services.
@@ -69,7 +73,7 @@ type Server struct {
 }
 
 // New returns a Server whose health status is NOT_SERVING.
-func New(b *broker.Broker, cfg Config) (*Server, error) {
+func New(r *replica.Replica, cfg Config) (*Server, error) {
 	calls := grpcprom.NewServerMetrics(grpcprom.WithServerHandlingTimeHistogram(grpcprom.WithHistogramBuckets(observe.LatencyBuckets())))
 	if err := cfg.Registry.Register(calls); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
@@ -86,7 +90,7 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 		params.MaxConnectionAgeGrace = age*2/10 + cfg.MaxWait + 5*time.Second
 	}
 	codec := newRequestCodec()
-	chain := interceptors(callLog{cfg.Logger, now}, calls, mapper, b.Recovered)
+	chain := interceptors(callLog{cfg.Logger, now}, calls, mapper, r.Metrics.Recovered)
 	opts := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(codec),
 		grpc.UnknownServiceHandler(unknownMethod),
@@ -104,19 +108,28 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	for _, i := range chain {
 		opts = append(opts, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
 	}
-	guard := authenticator{cfg.Authenticator, b}
+	guard := authenticator{Authenticator: cfg.Authenticator, access: r.Access, metrics: r.Metrics}
 	opts = append(opts, guard.options(cfg.Limiter)...)
-	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: &healthService{Server: health.NewServer()}}
+	s := &Server{Server: grpc.NewServer(append(opts, cfg.ServerOptions...)...), health: &healthService{Server: health.NewServer()}}
 	s.conns = &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}
-	shared := newShares(b, cfg.Limiter)
+	shared := newShares(r.Access, cfg.Limiter)
 	s.Gateway = &Gateway{shares: shared, guard: guard, mapper: mapper, codec: codec, chain: chain}
 	for _, service := range []struct {
 		desc *grpc.ServiceDesc
 		impl any
 	}{
-		{&queueboxv1.ProducerService_ServiceDesc, &producerService{connections: s.conns, broker: b}},
-		{&queueboxv1.WorkerService_ServiceDesc, &workerService{connections: s.conns, broker: b, errors: mapper}},
-		{&queueboxv1.AdminService_ServiceDesc, &adminService{shares: shared, connections: s.conns, broker: b}},
+		{&queueboxv1.ProducerService_ServiceDesc, &producerService{connections: s.conns, broker: r.Broker, admin: r.Admin}},
+		{&queueboxv1.WorkerService_ServiceDesc, &workerService{connections: s.conns, broker: r.Broker, errors: mapper}},
+		{&queueboxv1.AdminService_ServiceDesc, &adminService{
+			connections:    s.conns,
+			shares:         shared,
+			access:         r.Access,
+			broker:         r.Broker,
+			admin:          r.Admin,
+			scheduler:      r.Scheduler,
+			diagnoser:      r.Diagnoser,
+			replayRejected: cfg.ReplayRejected,
+		}},
 	} {
 		s.RegisterService(wrapHandlers(service.desc, guard.admit, shared), service.impl)
 		if err := s.Gateway.register(service.desc, service.impl); err != nil {
@@ -176,5 +189,5 @@ func services() []protoreflect.ServiceDescriptor {
 // unknownMethod replaces gRPC's default error with one that carries an ErrorInfo.
 func unknownMethod(_ any, stream grpc.ServerStream) error {
 	method, _ := grpc.MethodFromServerStream(stream)
-	return &broker.Error{Reason: broker.ReasonUnimplemented, Message: "unknown method " + method + "; check the name or upgrade the server"}
+	return &api.Error{Reason: api.ReasonUnimplemented, Message: "unknown method " + method + "; check the name or upgrade the server"}
 }

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 const (
@@ -26,30 +26,30 @@ const (
 )
 
 // codeOf maps a reason to its gRPC code. A test compares it with docs/reference/errors.md.
-func codeOf(r broker.Reason) codes.Code {
+func codeOf(r api.Reason) codes.Code {
 	switch r {
-	case broker.ReasonClaimLost, broker.ReasonClaimSettled, broker.ReasonClaimIDReused, broker.ReasonMessageState, broker.ReasonQueueNotEmpty,
-		broker.ReasonScheduleReadOnly:
+	case api.ReasonClaimLost, api.ReasonClaimSettled, api.ReasonClaimIDReused, api.ReasonMessageState, api.ReasonQueueNotEmpty,
+		api.ReasonScheduleReadOnly:
 		return codes.FailedPrecondition
-	case broker.ReasonMessageNotFound, broker.ReasonQueueNotFound, broker.ReasonScheduleNotFound:
+	case api.ReasonMessageNotFound, api.ReasonQueueNotFound, api.ReasonScheduleNotFound:
 		return codes.NotFound
-	case broker.ReasonIdempotencyKeyReused, broker.ReasonQueueExists:
+	case api.ReasonIdempotencyKeyReused, api.ReasonQueueExists:
 		return codes.AlreadyExists
-	case broker.ReasonInvalidArgument, broker.ReasonPayloadTooLarge, broker.ReasonLeaseOutOfRange:
+	case api.ReasonInvalidArgument, api.ReasonPayloadTooLarge, api.ReasonLeaseOutOfRange:
 		return codes.InvalidArgument
-	case broker.ReasonTooManyWaiters, broker.ReasonQueueFull, broker.ReasonQueueLimit, broker.ReasonScheduleLimit, broker.ReasonPrincipalLimit:
+	case api.ReasonTooManyWaiters, api.ReasonQueueFull, api.ReasonQueueLimit, api.ReasonScheduleLimit, api.ReasonPrincipalLimit:
 		return codes.ResourceExhausted
-	case broker.ReasonStorageUnavailable, broker.ReasonDraining, broker.ReasonIssuerUnavailable:
+	case api.ReasonStorageUnavailable, api.ReasonDraining, api.ReasonIssuerUnavailable:
 		return codes.Unavailable
-	case broker.ReasonUnauthenticated:
+	case api.ReasonUnauthenticated:
 		return codes.Unauthenticated
-	case broker.ReasonPermissionDenied:
+	case api.ReasonPermissionDenied:
 		return codes.PermissionDenied
-	case broker.ReasonUnimplemented:
+	case api.ReasonUnimplemented:
 		return codes.Unimplemented
-	case broker.ReasonETagMismatch:
+	case api.ReasonETagMismatch:
 		return codes.Aborted
-	case broker.ReasonInternal:
+	case api.ReasonInternal:
 	}
 	return codes.Internal
 }
@@ -60,24 +60,24 @@ type errorMapper struct {
 	newID func() string
 }
 
-// report converts err to a broker.Error for the client. For an internal or storage error, it logs
+// report converts err to a api.Error for the client. For an internal or storage error, it logs
 // the underlying cause, which the client must not see. An internal error also gets an id that links
 // the response to the log entry.
-func (m *errorMapper) report(ctx context.Context, err error) *broker.Error {
-	e := broker.AsError(err)
-	if e.Reason == broker.ReasonStorageUnavailable {
+func (m *errorMapper) report(ctx context.Context, err error) *api.Error {
+	e := api.AsError(err)
+	if e.Reason == api.ReasonStorageUnavailable {
 		m.log.WarnContext(ctx, "storage unavailable", "request_id", requestID(ctx), "cause", cmp.Or(e.Unwrap(), err))
 	}
-	if e.Reason != broker.ReasonInternal {
+	if e.Reason != api.ReasonInternal {
 		return e
 	}
 	id := m.newID()
 	attrs := []any{"error_id", id, "request_id", requestID(ctx), "cause", e.Unwrap()}
-	if p, ok := errors.AsType[*broker.PanicError](err); ok {
+	if p, ok := errors.AsType[*api.PanicError](err); ok {
 		attrs = append(attrs, "stack", string(p.Stack))
 	}
 	m.log.ErrorContext(ctx, "internal error", attrs...)
-	return &broker.Error{
+	return &api.Error{
 		Reason: e.Reason, Message: "internal error; report metadata.error_id to the server's operator",
 		Metadata: map[string]string{"error_id": id},
 	}
@@ -104,7 +104,7 @@ func (m *errorMapper) convert(ctx context.Context, err error) error {
 	if interrupted(ctx, err) {
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	if _, ok := errors.AsType[*broker.Error](err); !ok {
+	if _, ok := errors.AsType[*api.Error](err); !ok {
 		if st, ok := status.FromError(err); ok {
 			return withErrorInfo(st)
 		}
@@ -114,29 +114,29 @@ func (m *errorMapper) convert(ctx context.Context, err error) error {
 
 // interrupted reports whether the end of ctx is the likely cause of err.
 func interrupted(ctx context.Context, err error) bool {
-	_, classified := errors.AsType[*broker.Error](err)
+	_, classified := errors.AsType[*api.Error](err)
 	return !classified && ctx.Err() != nil
 }
 
 // withErrorInfo adds an ErrorInfo detail to an INVALID_ARGUMENT or UNIMPLEMENTED status that has no
 // details, such as one from gRPC or an interceptor. Other statuses are returned unchanged.
 func withErrorInfo(st *status.Status) error {
-	for _, r := range []broker.Reason{broker.ReasonInvalidArgument, broker.ReasonUnimplemented} {
+	for _, r := range []api.Reason{api.ReasonInvalidArgument, api.ReasonUnimplemented} {
 		if st.Code() == codeOf(r) && len(st.Details()) == 0 {
-			return toStatus(&broker.Error{Reason: r, Message: st.Message()})
+			return toStatus(&api.Error{Reason: r, Message: st.Message()})
 		}
 	}
 	return st.Err()
 }
 
-func toStatus(e *broker.Error) error {
+func toStatus(e *api.Error) error {
 	details := []protoadapt.MessageV1{&errdetails.ErrorInfo{Reason: string(e.Reason), Domain: errorDomain, Metadata: errorMetadata(e)}}
 	if d := e.RetryDelay(); d > 0 {
 		details = append(details, &errdetails.RetryInfo{RetryDelay: durationpb.New(d)})
 	}
 	if len(e.Violations) > 0 {
 		details = append(details, &errdetails.BadRequest{
-			FieldViolations: convertAll(e.Violations, func(v broker.Violation) *errdetails.BadRequest_FieldViolation {
+			FieldViolations: convertAll(e.Violations, func(v api.Violation) *errdetails.BadRequest_FieldViolation {
 				return &errdetails.BadRequest_FieldViolation{Field: v.Field, Description: v.Description, Reason: string(v.Reason)}
 			}),
 		})
@@ -151,7 +151,7 @@ func toStatus(e *broker.Error) error {
 // errorMetadata returns e.Metadata plus the path of the offending field. The path goes in the
 // metadata because the error of a batch item, unlike a gRPC status, has no BadRequest detail to
 // carry it.
-func errorMetadata(e *broker.Error) map[string]string {
+func errorMetadata(e *api.Error) map[string]string {
 	if e.Field == "" {
 		return e.Metadata
 	}

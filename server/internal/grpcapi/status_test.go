@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -33,7 +33,7 @@ func TestEveryReasonIsDocumented(t *testing.T) {
 	comments, err := os.ReadFile("../../../proto/queuebox/v1/message.proto")
 	require.NoError(t, err)
 	for n := range queueboxv1.ErrorReason_name {
-		r := broker.Reason(strings.TrimPrefix(queueboxv1.ErrorReason(n).String(), "ERROR_REASON_"))
+		r := api.Reason(strings.TrimPrefix(queueboxv1.ErrorReason(n).String(), "ERROR_REASON_"))
 		if n == 0 {
 			continue
 		}

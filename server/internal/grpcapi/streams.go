@@ -8,7 +8,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/broker"
 )
 
 func (s *workerService) Heartbeat(stream queueboxv1.WorkerService_HeartbeatServer) error {

@@ -6,7 +6,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -105,8 +106,8 @@ type claimFields interface {
 	GetClaimToken() string
 }
 
-func fromClaim(r claimFields) broker.ClaimRef {
-	return broker.ClaimRef{MessageID: r.GetMessageId(), Token: r.GetClaimToken()}
+func fromClaim(r claimFields) api.ClaimRef {
+	return api.ClaimRef{MessageID: r.GetMessageId(), Token: r.GetClaimToken()}
 }
 
 type checkpointFields interface {

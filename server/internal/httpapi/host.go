@@ -12,18 +12,18 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 // checkHost rejects a request whose Host header could be the domain of a DNS rebinding attack (A14).
-func (c *Config) checkHost(r *http.Request) *broker.Error {
+func (c *Config) checkHost(r *http.Request) *api.Error {
 	host := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), ".")
 	_, err := netip.ParseAddr(host)
 	matches := func(name string) bool { return strings.EqualFold(host, strings.TrimSuffix(name, ".")) }
 	if err == nil || matches("localhost") || slices.ContainsFunc(c.Hosts, matches) || c.Authenticator.HasHostname(host) {
 		return nil
 	}
-	return &broker.Error{Reason: broker.ReasonPermissionDenied, Message: fmt.Sprintf(
+	return &api.Error{Reason: api.ReasonPermissionDenied, Message: fmt.Sprintf(
 		"host name %.255q is not allowed; use the server's IP address, or add the name to --http-hosts", host)}
 }
 

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
 
@@ -62,7 +62,7 @@ type scanner struct {
 func scanJSON(data []byte, desc protoreflect.MessageDescriptor, checkValues bool) error {
 	s := scanner{Decoder: json.NewDecoder(bytes.NewReader(data)), data: data, checkValues: checkValues}
 	err := s.message(desc, "")
-	if _, ok := errors.AsType[*broker.Error](err); ok {
+	if _, ok := errors.AsType[*api.Error](err); ok {
 		return err
 	}
 	if err == nil {
@@ -147,9 +147,9 @@ func emptyValue(data []byte) bool {
 func (s *scanner) field(field protoreflect.FieldDescriptor, path string) error {
 	switch {
 	case field.IsMap():
-		limit := broker.MaxAttributes
+		limit := api.MaxAttributes
 		if field.MapValue().Message() != nil {
-			limit = broker.MaxGroupOverrides
+			limit = api.MaxGroupOverrides
 		}
 		return s.container('{', path, func(i int) error {
 			if err := s.count(path, i, limit); err != nil {
@@ -162,7 +162,7 @@ func (s *scanner) field(field protoreflect.FieldDescriptor, path string) error {
 		})
 	case field.IsList():
 		return s.container('[', path, func(i int) error {
-			if err := s.count(path, i, broker.MaxBatchItems); err != nil {
+			if err := s.count(path, i, api.MaxBatchItems); err != nil {
 				return err
 			}
 			return s.value(field, fmt.Sprintf("%s[%d]", path, i))
@@ -232,5 +232,5 @@ func join(path, name string) string { return strings.TrimPrefix(path+"."+name, "
 func clip(name string) string { return strings.ToValidUTF8(fmt.Sprintf("%.64s", name), "?") }
 
 func invalid(field, format string, args ...any) error {
-	return broker.InvalidField(broker.ReasonInvalidArgument, field, format, args...)
+	return api.InvalidField(api.ReasonInvalidArgument, field, format, args...)
 }

@@ -14,7 +14,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/share"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
 
@@ -382,6 +382,6 @@ func (b *body) update(f func(*conn)) {
 }
 
 func tooLarge(limit int64) error {
-	return broker.InvalidField(broker.ReasonPayloadTooLarge, wholeRequest,
+	return api.InvalidField(api.ReasonPayloadTooLarge, wholeRequest,
 		"is larger than %d bytes; send less data in each request, or raise --max-payload-bytes", limit)
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
 
@@ -59,7 +59,7 @@ func TestA11LargeBodiesWaitForMemory(t *testing.T) {
 		_, err = read(freeBytes, -1)
 		require.NoError(t, err, "a small body needs no reservation")
 		_, err = read(size/4, size/4)
-		require.Equal(t, broker.ReasonTooManyWaiters, broker.AsError(err).Reason)
+		require.Equal(t, api.ReasonTooManyWaiters, api.AsError(err).Reason)
 
 		done := make(chan error)
 		go func() {
@@ -83,7 +83,7 @@ func TestA15StalledBodiesHoldOnlyTheirShare(t *testing.T) {
 		err := reserve("hostile", largest)
 		require.NoError(t, err)
 		err = reserve("hostile", freeBytes+1)
-		require.Equal(t, broker.ReasonPrincipalLimit, broker.AsError(err).Reason)
+		require.Equal(t, api.ReasonPrincipalLimit, api.AsError(err).Reason)
 		require.Equal(t, "hostile request_bytes", <-refused)
 
 		began := time.Now()
@@ -100,7 +100,7 @@ func TestA11LongListsWaitForMemory(t *testing.T) {
 		release, err := items.Acquire(t.Context(), nil, "", 1e9)
 		require.NoError(t, err)
 		_, err = items.Acquire(t.Context(), nil, "", freeItems+1)
-		require.Equal(t, broker.ReasonTooManyWaiters, broker.AsError(err).Reason)
+		require.Equal(t, api.ReasonTooManyWaiters, api.AsError(err).Reason)
 		release()
 		_, err = items.Acquire(t.Context(), nil, "", freeItems+1)
 		require.NoError(t, err)

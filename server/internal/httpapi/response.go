@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 )
 
 // statusClientClosedRequest is the status that the Connect protocol uses for a canceled call.
@@ -23,11 +23,11 @@ const statusClientClosedRequest = 499
 
 // statusOf returns the HTTP status of an error. It follows the Connect protocol, except that an
 // oversized payload is 413 and an unsupported field is 400.
-func statusOf(code codes.Code, reason broker.Reason, field string) int {
+func statusOf(code codes.Code, reason api.Reason, field string) int {
 	switch {
-	case reason == broker.ReasonPayloadTooLarge:
+	case reason == api.ReasonPayloadTooLarge:
 		return http.StatusRequestEntityTooLarge
-	case reason == broker.ReasonUnimplemented && field != "":
+	case reason == api.ReasonUnimplemented && field != "":
 		return http.StatusBadRequest
 	}
 	switch code {
@@ -59,14 +59,14 @@ func statusOf(code codes.Code, reason broker.Reason, field string) int {
 // statusError is an error whose HTTP status is more specific than the result of statusOf.
 type statusError struct {
 	status int
-	err    *broker.Error
+	err    *api.Error
 }
 
 func (e *statusError) Error() string { return e.err.Error() }
 func (e *statusError) Unwrap() error { return e.err }
 
-func refusal(httpStatus int, reason broker.Reason, format string, args ...any) error {
-	return &statusError{httpStatus, &broker.Error{Reason: reason, Message: fmt.Sprintf(format, args...)}}
+func refusal(httpStatus int, reason api.Reason, format string, args ...any) error {
+	return &statusError{httpStatus, &api.Error{Reason: reason, Message: fmt.Sprintf(format, args...)}}
 }
 
 // toConnect converts a gRPC status to a Connect error with the same details.
@@ -158,7 +158,7 @@ func (w *response) Write(data []byte) (int, error) {
 // clients that cannot decode protobuf. Connect clients ignore them.
 type errorBody struct {
 	Code     connect.Code      `json:"code"`
-	Reason   broker.Reason     `json:"reason,omitempty"`
+	Reason   api.Reason        `json:"reason,omitempty"`
 	Field    string            `json:"field,omitempty"`
 	Message  string            `json:"message"`
 	Metadata map[string]string `json:"metadata,omitempty"`
@@ -176,7 +176,7 @@ func extendError(data []byte) (body []byte, httpStatus int, err error) {
 		return nil, 0, err
 	}
 	if e.Code == connect.CodeInvalidArgument {
-		e.Reason = broker.ReasonInvalidArgument // the default for connect-go's own errors, which have no ErrorInfo
+		e.Reason = api.ReasonInvalidArgument // the default for connect-go's own errors, which have no ErrorInfo
 	}
 	for _, d := range e.Details {
 		var info errdetails.ErrorInfo
@@ -187,7 +187,7 @@ func extendError(data []byte) (body []byte, httpStatus int, err error) {
 		if err := cmp.Or(err, proto.Unmarshal(value, &info)); err != nil {
 			return nil, 0, err
 		}
-		e.Reason = broker.Reason(info.GetReason())
+		e.Reason = api.Reason(info.GetReason())
 		e.Field = info.GetMetadata()["field"]
 		e.Metadata = info.GetMetadata()
 	}

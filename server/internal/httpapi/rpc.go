@@ -11,7 +11,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
 
@@ -94,19 +94,19 @@ func (s *Server) serveRPC(w http.ResponseWriter, r *http.Request) {
 	case !ok:
 		s.serveUnknown(w, r)
 	case !m.Unary():
-		s.refuse(w, r, &broker.Error{
-			Reason:  broker.ReasonUnimplemented,
+		s.refuse(w, r, &api.Error{
+			Reason:  api.ReasonUnimplemented,
 			Message: string(m.Name()) + " is a streaming RPC, which requires gRPC; over HTTP, use Claim, BatchRenew and BatchSettle",
 		})
 	default:
 		s.serveCall(w, r, m.Method, grpcapi.MaxRequestBytes(s.cfg.MaxPayloadBytes), func(w *response, r *http.Request) error {
 			if r.URL.RawQuery != "" {
-				return broker.InvalidField(broker.ReasonInvalidArgument, "(query)", "must be empty; send the fields in the request body")
+				return api.InvalidField(api.ReasonInvalidArgument, "(query)", "must be empty; send the fields in the request body")
 			}
 			sent := r.Header.Get("Content-Type")
 			mediaType, params, _ := mime.ParseMediaType(sent)
 			if charset := params["charset"]; mediaType != jsonType && mediaType != protoType || charset != "" && !strings.EqualFold(charset, "utf-8") {
-				return refusal(http.StatusUnsupportedMediaType, broker.ReasonInvalidArgument,
+				return refusal(http.StatusUnsupportedMediaType, api.ReasonInvalidArgument,
 					"Content-Type %.100q is not supported; send %s in UTF-8, or %s", sent, jsonType, protoType)
 			}
 			// Remove the Content-Type parameters. If the header had a charset parameter, connect-go
@@ -143,9 +143,9 @@ func (s *Server) serveCall(rw http.ResponseWriter, r *http.Request, m *grpcapi.M
 	case err != nil:
 	case r.Method != http.MethodPost:
 		w.Header().Set("Allow", http.MethodPost)
-		err = refusal(http.StatusMethodNotAllowed, broker.ReasonInvalidArgument, "method %.20s is not allowed; use POST", r.Method)
+		err = refusal(http.StatusMethodNotAllowed, api.ReasonInvalidArgument, "method %.20s is not allowed; use POST", r.Method)
 	case encoding != "" && encoding != "identity":
-		err = refusal(http.StatusUnsupportedMediaType, broker.ReasonUnimplemented, "Content-Encoding %.20q is not supported; send the body uncompressed", encoding)
+		err = refusal(http.StatusUnsupportedMediaType, api.ReasonUnimplemented, "Content-Encoding %.20q is not supported; send the body uncompressed", encoding)
 	case r.ContentLength > maxBytes:
 		err = tooLarge(maxBytes)
 	default:

@@ -15,7 +15,8 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/server/authn"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
 
@@ -100,13 +101,13 @@ func (s *Server) MountConsole(h http.Handler) { s.console = h }
 // request must be one that the console handler received, or have a context derived from such a
 // request. If authentication is disabled, the returned Caller has no principal.
 //
-// If the credential is rejected, Authenticate writes an audit record and returns a *broker.Error
+// If the credential is rejected, Authenticate writes an audit record and returns a *api.Error
 // with ReasonUnauthenticated. Use Report to convert this or any other error for the client.
-func (s *Server) Authenticate(r *http.Request) (broker.Caller, error) {
+func (s *Server) Authenticate(r *http.Request) (access.Caller, error) {
 	ctx, _ := s.begin(r.Context(), r) // read the headers again, because the console may have changed them
 	ctx, err := s.authenticate(ctx, r, consoleAction)
 	if err != nil {
-		return broker.Caller{}, err
+		return access.Caller{}, err
 	}
 	return s.gateway.Caller(ctx), nil
 }
@@ -126,7 +127,7 @@ func (s *Server) CloseEnded() { s.limits.closeEnded() }
 // Report converts a non-nil error to the HTTP status and broker error that the API would return. It
 // logs any cause that the client must not see. The exported fields of e are safe to show to the
 // client. If ctx has ended, e.Reason may be empty.
-func (s *Server) Report(ctx context.Context, err error) (httpStatus int, e *broker.Error) {
+func (s *Server) Report(ctx context.Context, err error) (httpStatus int, e *api.Error) {
 	code, e := s.gateway.Report(ctx, err)
 	return statusOf(code, e.Reason, e.Field), e
 }
@@ -149,7 +150,7 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		s.refuse(w, r, err)
 	case countFields(r.Header) > maxHeaderFields:
-		s.refuse(w, r, refusal(http.StatusRequestHeaderFieldsTooLarge, broker.ReasonInvalidArgument,
+		s.refuse(w, r, refusal(http.StatusRequestHeaderFieldsTooLarge, api.ReasonInvalidArgument,
 			"the request has more than %d header fields; send fewer", maxHeaderFields))
 	case strings.HasPrefix(r.URL.Path, rpcPrefix):
 		s.serveRPC(w, r)
@@ -180,13 +181,13 @@ func (s *Server) checkOrigin(r *http.Request) error {
 		return err
 	}
 	if s.origins.Check(r) != nil {
-		return &broker.Error{Reason: broker.ReasonPermissionDenied, Message: "cross-origin browser requests are not allowed; send the request from a server"}
+		return &api.Error{Reason: api.ReasonPermissionDenied, Message: "cross-origin browser requests are not allowed; send the request from a server"}
 	}
 	return nil
 }
 
 func (s *Server) serveUnknown(w http.ResponseWriter, r *http.Request) {
-	s.refuse(w, r, refusal(http.StatusNotFound, broker.ReasonUnimplemented,
+	s.refuse(w, r, refusal(http.StatusNotFound, api.ReasonUnimplemented,
 		"unknown path %.255q; use /queuebox.v1.SERVICE/METHOD or /v1/queues/QUEUE/messages, or upgrade the server", r.URL.Path))
 }
 

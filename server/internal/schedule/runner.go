@@ -34,15 +34,15 @@ const (
 )
 
 var (
-	// ErrGone removes the schedule from the Runner if Config.Enqueue returns it.
+	// ErrGone removes the schedule from the Runner if RunnerConfig.Enqueue returns it.
 	ErrGone = errors.New("the schedule's queue was deleted")
 	// ErrClock is the failure of a schedule that waits for the clock to reach its last tick again.
 	ErrClock = errors.New("the database clock moved backward")
 )
 
-// Config configures a Runner. The functions must be safe for concurrent use. Count and Failed must
+// RunnerConfig configures a Runner. The functions must be safe for concurrent use. Count and Failed must
 // not call the Runner.
-type Config struct {
+type RunnerConfig struct {
 	// Clock reads the database clock, and Now reads the local one.
 	Clock func(context.Context) (time.Time, error)
 	Now   func() time.Time
@@ -61,10 +61,10 @@ type Config struct {
 	Grace   time.Duration
 }
 
-// Runner enqueues the ticks of a set of schedules. One clock reading and one call to Config.Load
+// Runner enqueues the ticks of a set of schedules. One clock reading and one call to RunnerConfig.Load
 // serve all the schedules that are due together.
 type Runner struct {
-	cfg  Config
+	cfg  RunnerConfig
 	wake chan struct{}
 
 	mu      sync.Mutex
@@ -72,7 +72,7 @@ type Runner struct {
 	running map[string]int // by queue
 	total   int
 	offset  time.Duration // the database time minus the local time
-	gaps    []gap         // found by pick and not yet passed to Config.Dropped; used only by step
+	gaps    []gap         // found by pick and not yet passed to RunnerConfig.Dropped; used only by step
 }
 
 // gap is a period whose ticks this replica has dropped.
@@ -94,7 +94,7 @@ func (g *gap) lastTick() (last time.Time) {
 
 // entry is this replica's state of one schedule.
 type entry struct {
-	def Definition // without the content of its messages, which Config.Load supplies
+	def Definition // without the content of its messages, which RunnerConfig.Load supplies
 	// done is the time up to which this replica has handled all ticks. It never decreases, so no
 	// tick is repeated if the clock moves back.
 	done time.Time
@@ -108,7 +108,7 @@ type entry struct {
 }
 
 // NewRunner returns a Runner without schedules.
-func NewRunner(cfg Config) *Runner {
+func NewRunner(cfg RunnerConfig) *Runner {
 	return &Runner{cfg: cfg, wake: make(chan struct{}, 1), entries: map[string]*entry{}, running: map[string]int{}}
 }
 

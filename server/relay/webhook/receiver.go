@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/relay"
 )
 
@@ -145,9 +145,9 @@ func responseTo(status relay.Status, err error) response {
 	}
 	// Do not send the text of err to the webhook's sender, because it describes the server's
 	// internals.
-	failure := broker.AsError(err)
+	failure := api.AsError(err)
 	delay := max(failure.RetryDelay(), time.Second)
-	if failure.Reason == broker.ReasonQueueFull {
+	if failure.Reason == api.ReasonQueueFull {
 		return rejected(http.StatusTooManyRequests, "queue_full", "the queue is full; retry later", delay)
 	}
 	return rejected(http.StatusServiceUnavailable, "unavailable", "the server cannot store the event now; retry later", delay)

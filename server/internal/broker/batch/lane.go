@@ -12,13 +12,10 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/share"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
-
-// ErrLaneFull reports that a call was rejected, without effect, because too many calls of its kind
-// are already waiting to be batched.
-var ErrLaneFull = errors.New("too many requests are waiting for the database")
 
 var (
 	errClosed       = error(&storage.CauseError{Err: storage.ErrUnavailable, Cause: "the QueueBox server is shutting down; nothing changed; retry the request"})
@@ -180,7 +177,7 @@ func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) erro
 		if l.refused != nil {
 			l.refused(ctx, "batches")
 		}
-		return ErrLaneFull
+		return api.ErrLaneFull
 	default:
 		l.push(g, t)
 		l.mu.Unlock()

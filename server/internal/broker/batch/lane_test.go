@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -235,10 +236,10 @@ func TestQueueLimits(t *testing.T) {
 		for i := range 5 {
 			l.call(t.Context(), flowKey{conn: "a", queue: int64(i)}, one(1), i+1)
 		}
-		require.ErrorIs(t, <-l.call(t.Context(), flowKey{conn: "a"}, one(1), 6), ErrLaneFull)
+		require.ErrorIs(t, <-l.call(t.Context(), flowKey{conn: "a"}, one(1), 6), api.ErrLaneFull)
 		b := l.call(t.Context(), flowKey{conn: "b"}, weight{items: 1, bytes: 95}, 7)
-		require.ErrorIs(t, <-l.call(t.Context(), flowKey{conn: "b"}, one(1), 8), ErrLaneFull, "the byte limit also applies")
-		require.ErrorIs(t, <-l.call(t.Context(), flowKey{conn: "c"}, one(1), 9), ErrLaneFull)
+		require.ErrorIs(t, <-l.call(t.Context(), flowKey{conn: "b"}, one(1), 8), api.ErrLaneFull, "the byte limit also applies")
+		require.ErrorIs(t, <-l.call(t.Context(), flowKey{conn: "c"}, one(1), 9), api.ErrLaneFull)
 		require.Equal(t, 3, l.counts.rejected)
 		free()
 		require.NoError(t, <-b)
@@ -541,7 +542,7 @@ func TestConcurrentCallsRunAtMostOnce(t *testing.T) {
 		switch {
 		case err == nil:
 			require.Equal(t, 1, ran[n], n)
-		case errors.Is(err, context.Canceled), errors.Is(err, ErrLaneFull):
+		case errors.Is(err, context.Canceled), errors.Is(err, api.ErrLaneFull):
 			require.Zero(t, ran[n], n)
 		default:
 			t.Fatal(n, err)

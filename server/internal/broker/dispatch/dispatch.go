@@ -12,7 +12,6 @@ package dispatch
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"math/rand/v2"
 	"sync"
@@ -21,17 +20,10 @@ import (
 
 	"github.com/queuebox/queuebox/internal/share"
 	"github.com/queuebox/queuebox/internal/storeop"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker/lease"
 	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
-)
-
-// Errors that Claim returns in addition to storage errors.
-var (
-	// ErrTooManyWaiters reports that the caller's share of Config.MaxWaiters is in use.
-	ErrTooManyWaiters = errors.New("dispatch: too many waiting claims")
-	// ErrClaimIDReused reports that the claim id belongs to another worker (C14).
-	ErrClaimIDReused = errors.New("dispatch: claim id belongs to another worker")
 )
 
 // MinDeadline is the minimum time that a Claim call must have left before its deadline. With less
@@ -140,7 +132,7 @@ type Config struct {
 // Metrics receives dispatcher events.
 type Metrics interface {
 	// Statement records one claim query and what triggered it.
-	Statement(cause Cause)
+	Statement(cause string)
 	// Limited records a scan that reached the queue's in-flight limit or rate limit.
 	Limited(limit storage.Limit)
 	// Unclaimed records claims that were undone because they could not be delivered.
@@ -164,8 +156,10 @@ const (
 	CausePoll  Cause = "poll"
 )
 
-// Causes returns all Cause values.
-func Causes() []Cause { return []Cause{CauseCall, CauseWake, CauseTimer, CauseMore, CausePoll} }
+// Causes returns the names of all Cause values.
+func Causes() []string {
+	return []string{string(CauseCall), string(CauseWake), string(CauseTimer), string(CauseMore), string(CausePoll)}
+}
 
 // Request holds the parameters of a Claim.
 type Request struct {
@@ -297,7 +291,7 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	wait := w.until.Sub(w.since)
 	if !req.Uncounted {
 		if !d.take(ctx, d.slots) {
-			return Result{}, ErrTooManyWaiters
+			return Result{}, api.ErrTooManyWaiters
 		}
 		defer d.slots.Release(w.user.Owner(), 1)
 	}

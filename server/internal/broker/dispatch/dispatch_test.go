@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -407,7 +408,7 @@ func TestTooManyWaiters(t *testing.T) {
 		b := begin(t.Context(), d, request(time.Second))
 		synctest.Wait()
 		c := <-begin(t.Context(), d, request(time.Second))
-		require.ErrorIs(t, c.err, ErrTooManyWaiters)
+		require.ErrorIs(t, c.err, api.ErrTooManyWaiters)
 		require.NoError(t, (<-a).err)
 		require.NoError(t, (<-b).err)
 		require.NoError(t, (<-begin(t.Context(), d, request(0))).err, "capacity is available again")

@@ -282,7 +282,7 @@ func (noDeadLetters) Redrive(context.Context, storage.RedriveParams) (storage.Ba
 
 type noMetrics struct{}
 
-func (noMetrics) Statement(Cause)       {}
+func (noMetrics) Statement(string)      {}
 func (noMetrics) Limited(storage.Limit) {}
 func (noMetrics) Unclaimed(int, error)  {}
 func (noMetrics) NotifySent(error)      {}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/storeop"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -160,7 +162,7 @@ func (q *queue) scanOnce(cause Cause) {
 	if q.d.cfg.Gate != nil {
 		s.params.Gate = func(work func() error) error { return q.d.cfg.Gate(ctx, storeop.ClaimAlone, work) }
 	}
-	q.d.cfg.Metrics.Statement(s.cause)
+	q.d.cfg.Metrics.Statement(string(s.cause))
 	s.sent = q.d.cfg.Now()
 	res, err := q.d.store.Claim(ctx, s.params)
 	s.offer.end(err == nil && res.End)
@@ -216,10 +218,6 @@ func (q *queue) known() bool {
 	return q.info.ID != 0
 }
 
-// ErrStatementTimeout reports that the server's statement timeout expired. It is distinct from
-// context.DeadlineExceeded, because the caller's own deadline may not have passed (D3).
-var ErrStatementTimeout = fmt.Errorf("%w: statement timed out", storage.ErrUnavailable)
-
 // resolve looks up the queue by name and reports whether it exists. If the lookup fails, resolve
 // sends the error to the waiters and returns false.
 func (q *queue) resolve(cause Cause) bool {
@@ -228,7 +226,7 @@ func (q *queue) resolve(cause Cause) bool {
 	present := q.all()
 	user := q.user()
 	q.mu.Unlock()
-	ctx, cancel := context.WithTimeoutCause(gate.With(q.d.base, user), q.d.cfg.StatementTimeout, ErrStatementTimeout)
+	ctx, cancel := context.WithTimeoutCause(gate.With(q.d.base, user), q.d.cfg.StatementTimeout, store.ErrStatementTimeout)
 	defer cancel()
 	info, ok, err := q.d.cfg.Resolve(ctx, q.name)
 
@@ -409,7 +407,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 		}
 		switch {
 		case out.Status == storage.ClaimIDReused:
-			q.finish(w, reply{err: ErrClaimIDReused})
+			q.finish(w, reply{err: api.ErrClaimIDReused})
 		case a.Replayed, len(out.Messages) > 0:
 			if !a.Replayed {
 				delivered += len(out.Messages)
@@ -599,7 +597,7 @@ func (q *queue) failStarved() {
 	now := q.d.cfg.Now()
 	for _, w := range q.all() {
 		if w.state == stateWaiting && !w.scanned && now.Sub(w.since) >= q.d.cfg.StatementTimeout {
-			q.finish(w, reply{err: ErrStatementTimeout})
+			q.finish(w, reply{err: store.ErrStatementTimeout})
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -122,7 +123,7 @@ func TestC14ReplayOnEmptyQueue(t *testing.T) {
 		require.True(t, c.result.Replayed)
 		require.Zero(t, c.took)
 		r.WorkerID = "other"
-		require.ErrorIs(t, (<-begin(t.Context(), d, r)).err, ErrClaimIDReused)
+		require.ErrorIs(t, (<-begin(t.Context(), d, r)).err, api.ErrClaimIDReused)
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/internal/storeop"
+	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -32,7 +33,7 @@ func TestD18IdleReplicaPollsOncePerInterval(t *testing.T) {
 			listening atomic.Bool
 			wg        sync.WaitGroup
 		)
-		idle := NewIdleStore(twoPageSweep{intercept.Wrap(nil, func(ctx context.Context, op storeop.Op, _ func() error) error {
+		idle := store.NewIdleStore(twoPageSweep{intercept.Wrap(nil, func(ctx context.Context, op storeop.Op, _ func() error) error {
 			mu.Lock()
 			calls[op]++
 			mu.Unlock()

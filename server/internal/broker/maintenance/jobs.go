@@ -20,9 +20,7 @@ const (
 	sweepInterval     = maxClientTxPoll - 50*time.Millisecond // see Runner.postponed
 	keysInterval      = time.Second
 	retentionInterval = 10 * time.Second
-	schedulesInterval = 5 * time.Second
 	backendInterval   = time.Minute
-	sessionsInterval  = 10 * time.Minute
 
 	// backendTimeout limits one Maintain call, which runs many small statements.
 	backendTimeout = time.Hour
@@ -57,8 +55,6 @@ func (r *Runner) jobs() []job {
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
 		{name: "workers", timeout: timeout, step: r.reportWorkers, runWhenIdle: true},
-		{name: "schedules", timeout: timeout, step: r.syncSchedules},
-		r.paged("sessions", sessionsInterval, 5, r.cfg.SweepSessions),
 		deleted,
 	}
 }
@@ -111,7 +107,7 @@ func (r *Runner) polled(poll func(context.Context) (found int, more bool, err er
 		}
 		found, more, err := poll(ctx)
 		if found > 0 && r.cfg.Idle != nil {
-			r.cfg.Idle.markActive()
+			r.cfg.Idle.MarkActive()
 		}
 		switch {
 		case failedEntirely(err) && found == 0:
@@ -197,7 +193,7 @@ func (r *Runner) sweepKeys() pageFunc {
 	var cursor int64
 	return func(ctx context.Context) (bool, error) {
 		if r.postponed(&r.noKeys) > 0 {
-			r.cfg.Keyed.endPass()
+			r.cfg.Keyed.EndPass()
 			return false, nil
 		}
 		began := r.cfg.Now()
@@ -208,7 +204,7 @@ func (r *Runner) sweepKeys() pageFunc {
 			return false, err
 		}
 		if cursor = res.Next; cursor == 0 {
-			r.cfg.Keyed.endPass()
+			r.cfg.Keyed.EndPass()
 		}
 		return cursor != 0, err
 	}
@@ -255,13 +251,6 @@ func (r *Runner) maintainBackend(ctx context.Context, _ bool) (time.Duration, er
 
 func (r *Runner) reportWorkers(ctx context.Context, _ bool) (time.Duration, error) {
 	return presence.Interval, r.cfg.ReportWorkers(ctx)
-}
-
-func (r *Runner) syncSchedules(ctx context.Context, _ bool) (time.Duration, error) {
-	if r.cfg.SyncSchedules == nil {
-		return 0, storage.ErrNotSupported
-	}
-	return r.jitter(schedulesInterval, 5), r.cfg.SyncSchedules(ctx)
 }
 
 // clearDeleted removes one batch of the rows of deleted queues. After the last batch, it frees the

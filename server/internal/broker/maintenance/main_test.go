@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/server/internal/broker/lease"
+	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
 )
@@ -21,11 +22,10 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 		return s.(storage.ClientTx).Ingest(ctx, storage.IngestParams{Rows: f})
 	}
 	return New(Config{
-		Store: s, Waker: w, Keyed: &KeyedQueues{}, Leases: lease.New(lease.Config{Now: time.Now}),
+		Store: s, Waker: w, Keyed: &catalog.KeyedQueues{}, Leases: lease.New(lease.Config{Now: time.Now}),
 		StatementTimeout: statementTimeout, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 		Prune:         func(context.Context) error { return nil },
 		ReportWorkers: func(context.Context) error { return nil },
-		SweepSessions: func(context.Context) (bool, error) { return false, nil },
 		Swept:         func(context.Context, []storage.SweptMessage) {},
 		Finished:      func(context.Context, []storage.FinishedMark) {},
 		Ingest:        ingest,

@@ -14,6 +14,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/queuebox/queuebox/server/internal/broker/lease"
+	"github.com/queuebox/queuebox/server/internal/catalog"
+	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -42,14 +44,14 @@ type Waker interface {
 	Overdue(queueID int64, ready time.Time)
 }
 
-// Config configures a Runner. All fields except Idle and SyncSchedules are required.
+// Config configures a Runner. All fields except Idle are required.
 type Config struct {
 	Store Store
 	Waker Waker
 	// Idle, if set, makes the jobs run less often while the replica has no client activity.
-	Idle *IdleStore
+	Idle *store.IdleStore
 	// Keyed is updated with the ids of the queues in which maintenance finds ordering keys.
-	Keyed *KeyedQueues
+	Keyed *catalog.KeyedQueues
 	// Leases reports expired leases whose messages cannot be delivered again.
 	Leases *lease.Table
 	// Swept receives the messages that Store.Sweep dead-lettered or cancelled. Finished receives
@@ -68,10 +70,6 @@ type Config struct {
 	// ReportWorkers writes a list of this replica's workers to the database, if any replica has
 	// requested the list.
 	ReportWorkers func(context.Context) error
-	// SyncSchedules reads the stored schedules that other replicas have changed.
-	SyncSchedules func(context.Context) error
-	// SweepSessions deletes a batch of expired console sessions and reports whether more may remain.
-	SweepSessions func(context.Context) (more bool, err error)
 
 	StatementTimeout time.Duration
 	Logger           *slog.Logger
@@ -85,6 +83,8 @@ type Runner struct {
 	cfg                    Config
 	wakeIngest, wakeFinish chan struct{}
 	wakeDeleted            chan struct{}
+	// added holds the jobs of other packages.
+	added []job
 	// noKeys and noClientTx hold the start of the last sweep that found no work for the keys job, and
 	// for the ingest and finish jobs. See [Runner.postponed].
 	noKeys, noClientTx atomic.Pointer[time.Time]
@@ -130,6 +130,14 @@ func (r *Runner) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{r.clockSteps, r.failures, r.stepFailures, r.deleted}
 }
 
+// Add adds a job, and must be called before Run. page processes one batch of rows and reports
+// whether more remain. After the last batch, the job pauses for about the interval. It ends if page
+// returns storage.ErrNotSupported.
+func (r *Runner) Add(name string, interval time.Duration, page func(context.Context) (more bool, err error)) {
+	r.added = append(r.added, r.paged(name, interval, 5, page))
+	r.failures.WithLabelValues(name)
+}
+
 // WakeClientTx wakes the jobs that process enqueues and settlements from client transactions (the
 // database transactions of applications). It does not block.
 func (r *Runner) WakeClientTx() {
@@ -152,7 +160,7 @@ func (r *Runner) WakeDeleted() {
 // Run runs all jobs until ctx ends.
 func (r *Runner) Run(ctx context.Context) {
 	var wg sync.WaitGroup
-	for _, j := range r.jobs() {
+	for _, j := range append(r.jobs(), r.added...) {
 		wg.Go(func() { r.loop(ctx, j) })
 	}
 	r.sweepFinalLeases(ctx)
@@ -194,7 +202,7 @@ func (r *Runner) loop(ctx context.Context, j job) {
 		}
 		woken = sleep(ctx, pause, j.wake)
 		if r.cfg.Idle != nil && !j.runWhenIdle && !failedEntirely(err) && (j.more == nil || !*j.more) {
-			r.cfg.Idle.wait(ctx)
+			r.cfg.Idle.Wait(ctx)
 		}
 	}
 }

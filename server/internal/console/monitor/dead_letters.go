@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -42,7 +44,7 @@ type DeadLetters struct {
 
 // DeadLetterGroup describes the dead letters of one error group.
 type DeadLetterGroup struct {
-	// ErrorGroup selects exactly these messages when it is used in a [broker.Filter].
+	// ErrorGroup selects exactly these messages when it is used in a [api.Filter].
 	storage.ErrorGroup
 
 	// Error is the first line of the messages' last error, or Pattern if that line differs between
@@ -55,8 +57,8 @@ type DeadLetterGroup struct {
 }
 
 // DeadLetters groups the dead letters of an existing queue.
-func (m *Monitor) DeadLetters(ctx context.Context, c broker.Caller, queue string) (DeadLetters, error) {
-	q, err := m.broker.GetQueue(ctx, c, queue)
+func (m *Monitor) DeadLetters(ctx context.Context, c access.Caller, queue string) (DeadLetters, error) {
+	q, err := m.admin.GetQueue(ctx, c, queue)
 	if err != nil {
 		return DeadLetters{}, err
 	}
@@ -96,10 +98,10 @@ func (m *Monitor) loadDeadLetters(ctx context.Context, key queueKey) (DeadLetter
 func (m *Monitor) listDeadLetters(ctx context.Context, queue, token string) ([]storage.Message, string, error) {
 	m.loads <- struct{}{}
 	defer func() { <-m.loads }()
-	return m.broker.ListMessages(ctx, m.self, broker.ListRequest{
+	return m.admin.ListMessages(ctx, m.self, admin.ListRequest{
 		Queue:  queue,
-		Filter: broker.Filter{States: []storage.State{storage.StateDead}},
-		Page:   broker.Page{Size: deadLetterPage, Token: token},
+		Filter: api.Filter{States: []storage.State{storage.StateDead}},
+		Page:   api.Page{Size: deadLetterPage, Token: token},
 	})
 }
 

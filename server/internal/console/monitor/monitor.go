@@ -14,7 +14,10 @@ import (
 
 	"github.com/queuebox/queuebox/internal/costcache"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -29,12 +32,14 @@ const (
 
 // Monitor holds the caches of one console.
 type Monitor struct {
-	broker *broker.Broker
-	self   broker.Caller
+	access    *access.Control
+	admin     *admin.Admin
+	diagnoser *diagnosis.Diagnoser
+	self      access.Caller
 
 	summaries   costcache.Cache[queueKey, QueueSummary]
 	deadLetters costcache.Cache[queueKey, DeadLetters]
-	histories   costcache.Cache[historyKey, broker.History]
+	histories   costcache.Cache[historyKey, diagnosis.History]
 	ranking     costcache.Cache[struct{}, ranking]
 	loads       chan struct{} // semaphore for maxLoads
 }
@@ -45,18 +50,18 @@ type queueKey struct {
 	name string
 }
 
-// New returns a Monitor with empty caches.
-func New(b *broker.Broker) *Monitor {
+// New returns a Monitor with empty caches. recovered converts a panic to an error.
+func New(ac *access.Control, a *admin.Admin, dg *diagnosis.Diagnoser, recovered func(any) error) *Monitor {
 	p := auth.Unrestricted("(console)")
 	p.Grants[0].Role = auth.Observer
-	m := &Monitor{broker: b, self: broker.Caller{Principal: p}, loads: make(chan struct{}, maxLoads)}
+	m := &Monitor{access: ac, admin: a, diagnoser: dg, self: access.Caller{Principal: p}, loads: make(chan struct{}, maxLoads)}
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
-	m.summaries = costcache.Cache[queueKey, QueueSummary]{Load: m.summarize, MinTTL: minTTL, Now: now, Recovered: b.Recovered}
+	m.summaries = costcache.Cache[queueKey, QueueSummary]{Load: m.summarize, MinTTL: minTTL, Now: now, Recovered: recovered}
 	m.deadLetters = costcache.Cache[queueKey, DeadLetters]{
-		Load: m.loadDeadLetters, MinTTL: 2 * minTTL, RowTTL: 2 * time.Millisecond, Now: now, Recovered: b.Recovered,
+		Load: m.loadDeadLetters, MinTTL: 2 * minTTL, RowTTL: 2 * time.Millisecond, Now: now, Recovered: recovered,
 	}
-	m.histories = costcache.Cache[historyKey, broker.History]{Load: m.loadHistory, MinTTL: 2 * minTTL, Now: now, Recovered: b.Recovered}
-	m.ranking = costcache.Cache[struct{}, ranking]{Load: m.rank, MinTTL: minTTL, RowTTL: time.Millisecond, Now: now, Recovered: b.Recovered}
+	m.histories = costcache.Cache[historyKey, diagnosis.History]{Load: m.loadHistory, MinTTL: 2 * minTTL, Now: now, Recovered: recovered}
+	m.ranking = costcache.Cache[struct{}, ranking]{Load: m.rank, MinTTL: minTTL, RowTTL: time.Millisecond, Now: now, Recovered: recovered}
 	return m
 }
 
@@ -71,19 +76,19 @@ type QueueSummary struct {
 	Stats storage.QueueStats
 	// Findings and Warnings are as in the result of ExplainQueue. Findings is empty
 	// until the queue's first summary has been computed.
-	Findings []broker.QueueFinding
+	Findings []diagnosis.QueueFinding
 	Warnings []string
 	// Workers has at most 1,000 elements.
-	Workers []broker.WorkerInfo
+	Workers []diagnosis.WorkerInfo
 	// Running lists up to five leased messages, longest-running first.
 	Running []storage.SampledMessage
 	// BlockedKeys lists up to five ordering keys in which one message waits for another. Keys
 	// blocked by a dead letter come first.
 	BlockedKeys []storage.BlockedKey
 	// Groups lists up to five groups, largest first.
-	Groups []broker.Group
+	Groups []diagnosis.Group
 	// Recent is the history of the last 15 minutes. It has no points if it is not available.
-	Recent broker.History
+	Recent diagnosis.History
 }
 
 // HasProblem reports whether any of s.Findings is a problem.
@@ -91,8 +96,8 @@ func (s *QueueSummary) HasProblem() bool { return len(s.Findings) > 0 && s.Findi
 
 // QueueSummary returns the recent state of an existing queue and the current database time. If no
 // recent summary is cached, it waits up to a second for one.
-func (m *Monitor) QueueSummary(ctx context.Context, c broker.Caller, queue string) (_ QueueSummary, now time.Time, _ error) {
-	q, err := m.broker.GetQueue(ctx, c, queue)
+func (m *Monitor) QueueSummary(ctx context.Context, c access.Caller, queue string) (_ QueueSummary, now time.Time, _ error) {
+	q, err := m.admin.GetQueue(ctx, c, queue)
 	if err != nil {
 		return QueueSummary{}, now, err
 	}
@@ -107,16 +112,16 @@ func (m *Monitor) QueueSummary(ctx context.Context, c broker.Caller, queue strin
 	s.ID = q.ID
 	s.Name = q.Name
 	s.Paused = q.Paused
-	info, err := m.broker.Info(ctx, m.self)
+	info, err := m.admin.Info(ctx, m.self)
 	return s, info.Now, err
 }
 
 // Refresh updates the results after the caller has created, changed or deleted a queue or its
 // messages. It waits up to a second. A slower update continues in the background, and one that
 // fails leaves the previous results.
-func (m *Monitor) Refresh(ctx context.Context, c broker.Caller, queue string) error {
-	q, err := m.broker.GetQueue(ctx, c, queue)
-	if err != nil && broker.AsError(err).Reason != broker.ReasonQueueNotFound {
+func (m *Monitor) Refresh(ctx context.Context, c access.Caller, queue string) error {
+	q, err := m.admin.GetQueue(ctx, c, queue)
+	if err != nil && api.AsError(err).Reason != api.ReasonQueueNotFound {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, costcache.Wait)
@@ -134,7 +139,7 @@ func (m *Monitor) Refresh(ctx context.Context, c broker.Caller, queue string) er
 func (m *Monitor) summarize(ctx context.Context, key queueKey) (QueueSummary, int64, error) {
 	m.loads <- struct{}{}
 	defer func() { <-m.loads }()
-	st, err := m.broker.QueueStatus(ctx, m.self, key.name)
+	st, err := m.diagnoser.QueueStatus(ctx, m.self, key.name)
 	if err != nil {
 		return QueueSummary{}, 0, err
 	}
@@ -159,19 +164,19 @@ type historyKey struct {
 
 // History returns the last span of a queue's history. The result has no points if the history
 // cannot be read within a second. Callers must not modify it, and must use only a few spans.
-func (m *Monitor) History(ctx context.Context, c broker.Caller, queue string, span time.Duration) (broker.History, error) {
-	q, err := m.broker.GetQueue(ctx, c, queue)
+func (m *Monitor) History(ctx context.Context, c access.Caller, queue string, span time.Duration) (diagnosis.History, error) {
+	q, err := m.admin.GetQueue(ctx, c, queue)
 	if err != nil {
-		return broker.History{}, err
+		return diagnosis.History{}, err
 	}
 	key := historyKey{queueKey{q.ID, q.Name}, span}
 	_, _ = m.histories.Recent(ctx, key) // the rest of a page is useful without the history
 	return m.histories.Peek(key).Value, nil
 }
 
-func (m *Monitor) loadHistory(ctx context.Context, key historyKey) (broker.History, int64, error) {
+func (m *Monitor) loadHistory(ctx context.Context, key historyKey) (diagnosis.History, int64, error) {
 	m.loads <- struct{}{}
 	defer func() { <-m.loads }()
-	h, err := m.broker.QueueHistory(ctx, m.self, key.name, key.span)
+	h, err := m.diagnoser.QueueHistory(ctx, m.self, key.name, key.span)
 	return h, 0, err
 }

@@ -9,13 +9,17 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // watch calls Overview once a second for the duration d and returns the last result.
-func (h *harness) watch(c broker.Caller, r OverviewRequest, d time.Duration) (o Overview) {
+func (h *harness) watch(c access.Caller, r OverviewRequest, d time.Duration) (o Overview) {
 	h.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(time.Second) {
 		var err error
@@ -39,16 +43,16 @@ func TestM7OverviewFindsAStuckQueueBeyondTheFirstPage(t *testing.T) {
 			h.fill(fmt.Sprintf("idle-%02d", i), 0)
 		}
 		h.fill("stuck", 3)
-		o := h.watch(broker.Caller{}, OverviewRequest{}, 2*broker.NormalWait)
+		o := h.watch(access.Caller{}, OverviewRequest{}, 2*diagnosis.NormalWait)
 		require.Len(t, o.Queues, maxOverviewPage)
 		require.Equal(t, []string{"stuck", "idle-00"}, queueNamesOf(o)[:2])
-		require.Equal(t, broker.CauseNoWorkers, o.Queues[0].Findings[0].Cause)
+		require.Equal(t, api.CauseNoWorkers, o.Queues[0].Findings[0].Cause)
 		require.Equal(t, [4]int{51, 1, 0, 3}, [4]int{o.Total, o.Problems, o.Uncounted, int(o.Stats.Ready)})
 
-		last := h.watch(broker.Caller{}, OverviewRequest{Offset: 50}, time.Second)
+		last := h.watch(access.Caller{}, OverviewRequest{Offset: 50}, time.Second)
 		require.Equal(t, []string{"idle-49"}, queueNamesOf(last))
 		require.Equal(t, 1, last.Problems, "the totals cover every page")
-		require.Equal(t, []string{"idle-07"}, queueNamesOf(h.watch(broker.Caller{}, OverviewRequest{Search: "07"}, time.Second)))
+		require.Equal(t, []string{"idle-07"}, queueNamesOf(h.watch(access.Caller{}, OverviewRequest{Search: "07"}, time.Second)))
 	})
 }
 
@@ -63,9 +67,9 @@ func TestM9OverviewRanksAFailingQueueFirst(t *testing.T) {
 			h.settle(broker.Settlement{Action: storage.ActionRetry, Delay: time.Hour, Error: "HTTP 401"})
 			time.Sleep(5 * time.Second)
 		}
-		o := h.watch(broker.Caller{}, OverviewRequest{}, 5*time.Second)
+		o := h.watch(access.Caller{}, OverviewRequest{}, 5*time.Second)
 		require.Equal(t, []string{"q", "a-00"}, queueNamesOf(o)[:2])
-		require.Equal(t, broker.CauseHighFailureRate, o.Queues[0].Findings[0].Cause)
+		require.Equal(t, api.CauseHighFailureRate, o.Queues[0].Findings[0].Cause)
 		require.Contains(t, o.Queues[0].Findings[0].Description, `The main error is "HTTP 401".`)
 		require.Equal(t, o.Total, o.Problems)
 	})
@@ -76,10 +80,10 @@ func TestM7MonitorShowsOnlyPermittedQueues(t *testing.T) {
 		h.fill("mine", 1)
 		h.fill("theirs", 10)
 		for _, queue := range []string{"mine", "theirs", "mine-misspelled", "theirs-misspelled"} {
-			_, err := h.broker.Claim(t.Context(), broker.Caller{Peer: &broker.Peer{Address: queue}}, broker.ClaimRequest{Queue: queue, WorkerID: "w"})
+			_, err := h.broker.Claim(t.Context(), access.Caller{Peer: &access.Peer{Address: queue}}, broker.ClaimRequest{Queue: queue, WorkerID: "w"})
 			require.NoError(t, err)
 		}
-		h.watch(broker.Caller{}, OverviewRequest{}, 5*time.Second) // fills the shared caches
+		h.watch(access.Caller{}, OverviewRequest{}, 5*time.Second) // fills the shared caches
 		c := h.principal("observer:mine*", "producer:*")
 
 		o := h.watch(c, OverviewRequest{Order: LargestFirst}, time.Second)
@@ -97,7 +101,7 @@ func TestM7MonitorShowsOnlyPermittedQueues(t *testing.T) {
 			errorOf(h.Overview(t.Context(), producer, OverviewRequest{})),
 		} {
 			require.Error(t, err, i)
-			require.Equal(t, broker.ReasonPermissionDenied, broker.AsError(err).Reason, i)
+			require.Equal(t, api.ReasonPermissionDenied, api.AsError(err).Reason, i)
 		}
 	})
 }
@@ -111,7 +115,7 @@ func TestM7CallersShareTheMonitorsStatements(t *testing.T) {
 			before := reads()
 			for range 30 {
 				for range callers {
-					require.NoError(t, errorOf(h.Overview(t.Context(), broker.Caller{}, OverviewRequest{})))
+					require.NoError(t, errorOf(h.Overview(t.Context(), access.Caller{}, OverviewRequest{})))
 				}
 				time.Sleep(time.Second)
 			}
@@ -128,18 +132,18 @@ func TestM7CallersShareTheMonitorsStatements(t *testing.T) {
 func TestRefreshShowsAChangeAtOnce(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.fill("old", 0)
-		h.watch(broker.Caller{}, OverviewRequest{}, 4*time.Second)
+		h.watch(access.Caller{}, OverviewRequest{}, 4*time.Second)
 		current := func(changed string) Overview {
-			require.NoError(t, h.Refresh(t.Context(), broker.Caller{}, changed))
-			o, err := h.Overview(t.Context(), broker.Caller{}, OverviewRequest{})
+			require.NoError(t, h.Refresh(t.Context(), access.Caller{}, changed))
+			o, err := h.Overview(t.Context(), access.Caller{}, OverviewRequest{})
 			require.NoError(t, err)
 			return o
 		}
-		require.NoError(t, errorOf(h.broker.SetPaused(t.Context(), broker.Caller{}, "old", true)))
-		require.Equal(t, broker.CausePaused, current("old").Queues[0].Findings[0].Cause)
+		require.NoError(t, errorOf(h.admin.SetPaused(t.Context(), access.Caller{}, "old", true)))
+		require.Equal(t, api.CausePaused, current("old").Queues[0].Findings[0].Cause)
 		h.add(2)
 		require.EqualValues(t, 2, current("q").Stats.Ready)
-		require.NoError(t, errorOf(h.broker.DeleteQueue(t.Context(), broker.Caller{}, "old", true)))
+		require.NoError(t, errorOf(h.admin.DeleteQueue(t.Context(), access.Caller{}, "old", true)))
 		require.Equal(t, []string{"q"}, queueNamesOf(current("old")))
 	})
 }
@@ -149,15 +153,15 @@ func TestM8HistoryCoversTheTimeBeforeTheFirstCall(t *testing.T) {
 		h.add(30)
 		h.settle(broker.Settlement{Action: storage.ActionDeadLetter, Error: "declined"})
 		time.Sleep(time.Minute)
-		s := h.watch(broker.Caller{}, OverviewRequest{}, 4*time.Second).Queues[0]
-		day, err := h.History(t.Context(), broker.Caller{}, "q", 24*time.Hour)
+		s := h.watch(access.Caller{}, OverviewRequest{}, 4*time.Second).Queues[0]
+		day, err := h.History(t.Context(), access.Caller{}, "q", 24*time.Hour)
 		require.NoError(t, err)
-		for _, sum := range []broker.HistoryPoint{s.Recent.Total(), day.Total()} {
+		for _, sum := range []diagnosis.HistoryPoint{s.Recent.Total(), day.Total()} {
 			require.Equal(t, []int64{30, 1, 29}, []int64{sum.Enqueued, sum.Failed, sum.Backlog})
 			require.Equal(t, "declined", sum.Errors.Top())
 		}
 		_, err = h.History(t.Context(), h.principal("observer:other"), "q", 24*time.Hour)
-		require.Equal(t, broker.ReasonPermissionDenied, broker.AsError(err).Reason)
+		require.Equal(t, api.ReasonPermissionDenied, api.AsError(err).Reason)
 	})
 }
 
@@ -175,13 +179,13 @@ func TestDeadLettersAreGroupedByCause(t *testing.T) {
 			h.add(1)
 			h.settle(broker.Settlement{Action: storage.ActionDeadLetter, ReasonCode: failure[0], Error: failure[1]})
 		}
-		dead, err := h.DeadLetters(t.Context(), broker.Caller{}, "q")
+		dead, err := h.DeadLetters(t.Context(), access.Caller{}, "q")
 		require.NoError(t, err)
 		require.Equal(t, 7, dead.Examined)
 		got := make([]string, len(dead.Groups))
 		for i, g := range dead.Groups {
 			got[i] = fmt.Sprintf("%d %s: %s", g.Count, g.Code, g.Error)
-			res, err := h.broker.Purge(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "q", Filter: broker.Filter{ErrorGroup: &g.ErrorGroup}, DryRun: true})
+			res, err := h.admin.Purge(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "q", Filter: api.Filter{ErrorGroup: &g.ErrorGroup}, DryRun: true})
 			require.NoError(t, err)
 			require.EqualValues(t, g.Count, res.Count, got[i])
 		}

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -19,7 +20,7 @@ const maxOverviewPage = 25
 type OverviewOrder int
 
 const (
-	// ProblemsFirst sorts the queues by their [broker.Urgency], highest first, and then by name.
+	// ProblemsFirst sorts the queues by their [diagnosis.Urgency], highest first, and then by name.
 	ProblemsFirst OverviewOrder = iota
 	// LargestFirst sorts the queues by their number of unfinished messages, highest first.
 	LargestFirst
@@ -62,8 +63,8 @@ type Overview struct {
 // Overview returns a page of the queues on which the caller has the observer role. It computes a
 // [QueueSummary] only for the queues on the page. The order and totals come from cached message
 // counts of all queues. With 10,000 queues, refreshing those counts takes minutes.
-func (m *Monitor) Overview(ctx context.Context, c broker.Caller, r OverviewRequest) (out Overview, _ error) {
-	permitted, err := m.broker.Observable(ctx, c)
+func (m *Monitor) Overview(ctx context.Context, c access.Caller, r OverviewRequest) (out Overview, _ error) {
+	permitted, err := m.access.Observable(ctx, c)
 	if err != nil {
 		return out, err
 	}
@@ -86,7 +87,7 @@ func (m *Monitor) Overview(ctx context.Context, c broker.Caller, r OverviewReque
 		if out.Total >= r.Offset && len(page) < r.Size {
 			page = append(page, q)
 		} else {
-			out.add(&q.Stats, q.Urgency > broker.UrgencyNone)
+			out.add(&q.Stats, q.Urgency > diagnosis.UrgencyNone)
 		}
 		out.Total++
 	}
@@ -95,7 +96,7 @@ func (m *Monitor) Overview(ctx context.Context, c broker.Caller, r OverviewReque
 	}
 	for i, q := range page {
 		s := &out.Queues[i]
-		out.add(&s.Stats, s.HasProblem() || len(s.Findings) == 0 && q.Urgency > broker.UrgencyNone)
+		out.add(&s.Stats, s.HasProblem() || len(s.Findings) == 0 && q.Urgency > diagnosis.UrgencyNone)
 	}
 	if r.Order == ProblemsFirst {
 		slices.SortStableFunc(out.Queues, func(a, b QueueSummary) int { return trueFirst(a.HasProblem(), b.HasProblem()) })
@@ -107,7 +108,7 @@ func (m *Monitor) Overview(ctx context.Context, c broker.Caller, r OverviewReque
 		}
 	}
 	out.Loading = rankings[0].byName == nil
-	info, err := m.broker.Info(ctx, m.self)
+	info, err := m.admin.Info(ctx, m.self)
 	out.Now = info.Now
 	return out, err
 }
@@ -139,10 +140,10 @@ func (m *Monitor) candidates(ctx context.Context, r *ranking, order OverviewOrde
 	if order != WithWorkers {
 		return r.sorted[order], nil
 	}
-	names, err := m.broker.QueuesInUse(ctx, m.self)
+	names, err := m.diagnoser.QueuesInUse(ctx, m.self)
 	queues := map[string]*rankedQueue{}
 	for _, name := range names {
-		queues[name] = cmp.Or(r.byName[name], &rankedQueue{CountedQueue: broker.CountedQueue{Queue: &storage.Queue{Name: name}}})
+		queues[name] = cmp.Or(r.byName[name], &rankedQueue{CountedQueue: diagnosis.CountedQueue{Queue: &storage.Queue{Name: name}}})
 	}
 	// Also include the queues that have leased messages. A crashed or busy worker may hold leases
 	// without having sent a recent request.
@@ -178,14 +179,14 @@ type ranking struct {
 
 // rankedQueue has the urgency that counts, history and faults show. The findings in the queue's
 // QueueSummary take precedence, because they also come from its messages and workers.
-type rankedQueue = broker.DiagnosedQueue
+type rankedQueue = diagnosis.DiagnosedQueue
 
 // rank loads the only entry of m.ranking.
 func (m *Monitor) rank(ctx context.Context, _ struct{}) (r ranking, _ int64, err error) {
-	if r.refused, err = m.broker.RefusedCounts(ctx, m.self); err != nil { // also updates them for the diagnosis
+	if r.refused, err = m.admin.RefusedCounts(ctx, m.self); err != nil { // also updates them for the diagnosis
 		return r, 0, err
 	}
-	counts, err := m.broker.CountedQueues(ctx, m.self)
+	counts, err := m.diagnoser.CountedQueues(ctx, m.self)
 	if err != nil {
 		return r, 0, err
 	}

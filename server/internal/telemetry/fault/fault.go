@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -38,10 +39,13 @@ const (
 	recordKind     = "faults"
 )
 
+// UsualGrace is the usual grace period of a [Fault]. It covers the restart of a peer.
+const UsualGrace = 30 * time.Second
+
 // Fault is a problem of one replica. Cause and Subject identify it. Replicas of different versions
 // exchange it as JSON, so do not rename the fields.
-type Fault[C ~int32] struct {
-	Cause C
+type Fault struct {
+	Cause api.QueueCause
 	// Subject identifies the part that has the problem, such as "source orders". It is not shown.
 	Subject string
 	// Queue is the affected queue. If it is empty, the fault concerns the whole replica and is shown
@@ -66,8 +70,8 @@ type Fault[C ~int32] struct {
 }
 
 // Report is a fault and the replicas that have or had it.
-type Report[C ~int32] struct {
-	Fault[C]
+type Report struct {
+	Fault
 
 	Replicas []string
 	Current  bool
@@ -76,8 +80,8 @@ type Report[C ~int32] struct {
 }
 
 // episode is one occurrence of a fault. Until is zero while the fault waits to be cleared.
-type episode[C ~int32] struct {
-	Fault[C]
+type episode struct {
+	Fault
 
 	Since, Until time.Time
 	raised       time.Time
@@ -85,7 +89,7 @@ type episode[C ~int32] struct {
 }
 
 // reportable reports whether the episode has outlasted its grace period.
-func (e *episode[C]) reportable(now time.Time) bool {
+func (e *episode) reportable(now time.Time) bool {
 	if e.Lasts > 0 {
 		now = e.raised
 	}
@@ -94,37 +98,37 @@ func (e *episode[C]) reportable(now time.Time) bool {
 
 // Record lists the faults of one replica. Its times are comparable only with Now, which is the
 // replica's clock at the time of the write.
-type Record[C ~int32] struct {
+type Record struct {
 	Replica  string
 	Now      time.Time
-	Episodes []episode[C]
+	Episodes []episode
 	written  time.Time // on this replica's clock
 }
 
 // Table holds the faults of this replica. It is safe for concurrent use.
-type Table[C ~int32] struct {
+type Table struct {
 	store       storage.Records
 	id, replica string
 	now         func() time.Time
 
 	mu     sync.RWMutex
-	raised map[C]map[string]*episode[C] // by cause and subject
-	ended  []episode[C]                 // newest first
+	raised map[api.QueueCause]map[string]*episode // by cause and subject
+	ended  []episode                              // newest first
 }
 
 // NewTable returns an empty table. The replica name need not be unique.
-func NewTable[C ~int32](store storage.Records, replica string, now func() time.Time) *Table[C] {
-	return &Table[C]{store: store, id: rand.Text(), replica: replica, now: now, raised: map[C]map[string]*episode[C]{}}
+func NewTable(store storage.Records, replica string, now func() time.Time) *Table {
+	return &Table{store: store, id: rand.Text(), replica: replica, now: now, raised: map[api.QueueCause]map[string]*episode{}}
 }
 
 // Raise starts or updates a fault.
-func (t *Table[C]) Raise(f Fault[C]) {
+func (t *Table) Raise(f Fault) {
 	f.Description = fmt.Sprintf("%.1000s", f.Description)
 	f.Detail = fmt.Sprintf("%.1000s", f.Detail)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.raised[f.Cause] == nil {
-		t.raised[f.Cause] = map[string]*episode[C]{}
+		t.raised[f.Cause] = map[string]*episode{}
 	}
 	now := t.now()
 	e := t.raised[f.Cause][f.Subject]
@@ -141,7 +145,7 @@ func (t *Table[C]) Raise(f Fault[C]) {
 		if free <= 0 || ofQueue >= maxPerQueue {
 			return
 		}
-		e = &episode[C]{Since: now.Add(-f.Age)}
+		e = &episode{Since: now.Add(-f.Age)}
 		t.raised[f.Cause][f.Subject] = e
 	} else if e.reportable(now) {
 		f.Grace = 0
@@ -155,17 +159,17 @@ func (t *Table[C]) Raise(f Fault[C]) {
 }
 
 // Clear ends a fault, if it exists.
-func (t *Table[C]) Clear(cause C, subject string) {
+func (t *Table) Clear(cause api.QueueCause, subject string) {
 	t.mu.RLock()
 	e := t.raised[cause][subject]
 	t.mu.RUnlock()
 	if e != nil {
-		t.end(func(other *episode[C]) bool { return other == e })
+		t.end(func(other *episode) bool { return other == e })
 	}
 }
 
 // end ends the selected faults and those that have expired.
-func (t *Table[C]) end(selected func(*episode[C]) bool) {
+func (t *Table) end(selected func(*episode) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.now()
@@ -178,7 +182,7 @@ func (t *Table[C]) end(selected func(*episode[C]) bool) {
 			}
 			delete(bySubject, subject)
 			if e.reportable(now) {
-				older := slices.DeleteFunc(t.ended, func(old episode[C]) bool { return old.Cause == e.Cause && old.Subject == subject })
+				older := slices.DeleteFunc(t.ended, func(old episode) bool { return old.Cause == e.Cause && old.Subject == subject })
 				t.ended = slices.Insert(older[:min(len(older), maxEnded)], 0, *e)
 			}
 		}
@@ -186,10 +190,10 @@ func (t *Table[C]) end(selected func(*episode[C]) bool) {
 }
 
 // record returns the reportable faults of this replica, current ones first.
-func (t *Table[C]) record() Record[C] {
+func (t *Table) record() Record {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	r := Record[C]{Replica: t.replica, Now: t.now()}
+	r := Record{Replica: t.replica, Now: t.now()}
 	for _, bySubject := range t.raised {
 		owned := map[string]int{}
 		for _, subject := range slices.Sorted(maps.Keys(bySubject)) {
@@ -201,7 +205,7 @@ func (t *Table[C]) record() Record[C] {
 		}
 	}
 	// Causes and owners take turns, so that a flood of faults cannot push others out of a full record.
-	slices.SortStableFunc(r.Episodes, func(a, b episode[C]) int { return cmp.Or(a.rank-b.rank, cmp.Compare(a.Cause, b.Cause)) })
+	slices.SortStableFunc(r.Episodes, func(a, b episode) int { return cmp.Or(a.rank-b.rank, cmp.Compare(a.Cause, b.Cause)) })
 	r.Episodes = append(r.Episodes, t.ended...)
 	r.written = r.Now
 	return r
@@ -210,20 +214,20 @@ func (t *Table[C]) record() Record[C] {
 // Run keeps this replica's record up to date until ctx ends. It then ends the faults that wait to be
 // cleared. It uses the database only after a change, or while there is such a fault. A failed write
 // is repeated, and the store's metrics count it.
-func (t *Table[C]) Run(ctx context.Context) {
+func (t *Table) Run(ctx context.Context) {
 	var (
 		published []byte
 		at        time.Time
 	)
 	for timeout := heartbeat; timeout == heartbeat; {
 		stopping := retry.Sleep(ctx, interval) != nil
-		t.end(func(e *episode[C]) bool { return stopping && e.Lasts == 0 })
+		t.end(func(e *episode) bool { return stopping && e.Lasts == 0 })
 		if stopping {
 			timeout = time.Second
 		}
 		r := t.record()
 		content, _ := json.Marshal(r.Episodes) // these types always encode
-		open := slices.ContainsFunc(r.Episodes, func(e episode[C]) bool { return e.Until.IsZero() })
+		open := slices.ContainsFunc(r.Episodes, func(e episode) bool { return e.Until.IsZero() })
 		if len(r.Episodes) == 0 || bytes.Equal(content, published) && (!open || r.Now.Sub(at) < heartbeat) {
 			continue
 		}
@@ -233,7 +237,7 @@ func (t *Table[C]) Run(ctx context.Context) {
 	}
 }
 
-func (t *Table[C]) write(ctx context.Context, timeout time.Duration, r Record[C], first bool) error {
+func (t *Table) write(ctx context.Context, timeout time.Duration, r Record, first bool) error {
 	if ctx.Err() != nil {
 		ctx = context.WithoutCancel(ctx) // the last write
 	}
@@ -258,16 +262,16 @@ func (t *Table[C]) write(ctx context.Context, timeout time.Duration, r Record[C]
 	return err
 }
 
-func (t *Table[C]) put(ctx context.Context, name string, body []byte) error {
+func (t *Table) put(ctx context.Context, name string, body []byte) error {
 	return t.store.PutRecord(ctx, storage.PutRecordParams{Kind: recordKind, Name: name, Body: body, IfVersion: storage.AnyVersion})
 }
 
 // Read returns the records of the other replicas.
-func (t *Table[C]) Read(ctx context.Context, _ struct{}) (records []Record[C], _ error) {
+func (t *Table) Read(ctx context.Context, _ struct{}) (records []Record, _ error) {
 	rows, err := t.store.ListRecords(ctx, storage.RecordRange{Kind: recordKind}, maxRecords)
 	for _, row := range rows {
 		// The age is negative after the database clock has been set back.
-		if r := (Record[C]{written: t.now().Add(-row.Age.Abs())}); row.Name != t.id && json.Unmarshal(row.Body, &r) == nil {
+		if r := (Record{written: t.now().Add(-row.Age.Abs())}); row.Name != t.id && json.Unmarshal(row.Body, &r) == nil {
 			records = append(records, r)
 		}
 	}
@@ -276,19 +280,19 @@ func (t *Table[C]) Read(ctx context.Context, _ struct{}) (records []Record[C], _
 
 // With returns the faults of this replica and of the given records, current ones first. It combines
 // those that several replicas have, and lists only the latest of those that have ended.
-func (t *Table[C]) With(remote []Record[C]) []Report[C] {
+func (t *Table) With(remote []Record) []Report {
 	type key struct {
-		cause          C
+		cause          api.QueueCause
 		subject, queue string
 		current        bool
 	}
-	merged := map[key]Report[C]{}
+	merged := map[key]Report{}
 	local := t.record()
-	for _, r := range append([]Record[C]{local}, remote...) {
+	for _, r := range append([]Record{local}, remote...) {
 		age := local.Now.Sub(r.written)
 		for i := range r.Episodes {
 			e := &r.Episodes[i]
-			f := Report[C]{Fault: e.Fault, Replicas: []string{r.Replica}, Began: age + r.Now.Sub(e.Since), Ended: age}
+			f := Report{Fault: e.Fault, Replicas: []string{r.Replica}, Began: age + r.Now.Sub(e.Since), Ended: age}
 			f.Current = age < staleAfter
 			if !e.Until.IsZero() {
 				f.Ended += r.Now.Sub(e.Until)
@@ -310,7 +314,7 @@ func (t *Table[C]) With(remote []Record[C]) []Report[C] {
 			}
 		}
 	}
-	return slices.SortedFunc(maps.Values(merged), func(a, b Report[C]) int {
+	return slices.SortedFunc(maps.Values(merged), func(a, b Report) int {
 		return cmp.Or(cmp.Compare(a.Ended, b.Ended), cmp.Compare(a.Cause, b.Cause), cmp.Compare(a.Subject, b.Subject))
 	})
 }

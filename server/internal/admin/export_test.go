@@ -1,0 +1,12 @@
+package admin
+
+const (
+	BulkPageSize       = bulkPageSize
+	ReplayBatchBytes   = replayBatchBytes
+	ReplayCursorFormat = replayCursorFormat
+)
+
+var RefusedToken = refusedToken
+
+// OnWakeIngest replaces the function that wakes the ingestion job.
+func (a *Admin) OnWakeIngest(f func()) { a.wakeIngest = f }

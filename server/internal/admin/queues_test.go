@@ -1,0 +1,58 @@
+package admin_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/server/options"
+	"github.com/queuebox/queuebox/storage"
+)
+
+func TestCreateQueueAndEnqueueUseTheSameDefaults(t *testing.T) {
+	h := replicatest.New(t, func(c *options.Options) {
+		d := &c.QueueDefaults
+		d.DeadRetention, d.MaxInFlight, d.MaxClaimsPerSecond, d.MaxMessages, d.Ordering = time.Hour, 1, 2, 3, storage.OrderingBlockOnDead
+	})
+	h.Add(1)
+	implicit, err := h.GetQueue(t.Context(), access.Caller{}, "q")
+	require.NoError(t, err)
+	explicit, err := h.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "explicit", HasRetry: true})
+	require.NoError(t, err)
+	require.Equal(t, implicit.QueueSettings, explicit.QueueSettings)
+
+	want := implicit.QueueSettings
+	want.MaxAttempts, want.DeadRetention, want.MaxInFlight, want.MaxClaimsPerSecond, want.MaxMessages, want.Retry.Jitter = 0, 0, 0, 0, 0, 0
+	none := storage.QueueSettings{
+		MaxAttempts: api.Unlimited, DeadRetention: api.Forever, MaxInFlight: api.Unlimited, MaxClaimsPerSecond: api.Unlimited, MaxMessages: api.Unlimited,
+		Retry: storage.RetryPolicy{Jitter: api.Unlimited},
+	}
+	q, err := h.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "unlimited", Settings: none})
+	require.NoError(t, err)
+	require.Equal(t, want, q.QueueSettings)
+	for name, s := range map[string]storage.QueueSettings{"q": none, "explicit": want} {
+		q, err = h.UpdateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: name, Settings: s}, []string{"*"})
+		require.NoError(t, err)
+		require.Equal(t, want, q.QueueSettings)
+	}
+}
+
+func TestE11QueueNamesHaveNoSurroundingWhitespace(t *testing.T) {
+	h, ctx := replicatest.New(t), t.Context()
+	h.Add(1)
+	held := h.Take()
+	for _, name := range []string{"mail ", "\tmail", "mail\n", "mail\u00a0", " "} {
+		_, err := h.CreateQueue(ctx, access.Caller{}, api.QueueSpec{Name: name})
+		require.Equal(t, "queue.queue", replicatest.RequireReason(t, err, api.ReasonInvalidArgument).Field)
+		_, err = h.Enqueue(ctx, access.Caller{}, []storage.NewMessage{{Queue: "inner space"}, {Queue: name}})
+		require.Equal(t, "requests[1].queue", replicatest.RequireReason(t, err, api.ReasonInvalidArgument).Field)
+		err = h.Apply(replicatest.Complete(held, storage.NewMessage{Queue: name}))
+		require.Equal(t, "follow_ups[0].queue", replicatest.RequireReason(t, err, api.ReasonInvalidArgument).Field)
+	}
+	_, err := h.GetQueue(ctx, access.Caller{}, "inner space")
+	_ = replicatest.RequireReason(t, err, api.ReasonQueueNotFound)
+}

@@ -1,0 +1,18 @@
+package api
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestErrorsOfInternalPackagesAreClassified(t *testing.T) {
+	for err, reason := range map[error]Reason{
+		ErrTooManyWaiters: ReasonTooManyWaiters,
+		ErrLaneFull:       ReasonTooManyWaiters,
+		ErrClaimIDReused:  ReasonClaimIDReused,
+	} {
+		require.Equal(t, reason, AsError(fmt.Errorf("claim: %w", err)).Reason, err)
+	}
+}

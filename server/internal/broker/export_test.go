@@ -1,0 +1,41 @@
+package broker
+
+import (
+	"context"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	HeartbeatQueue        = heartbeatQueue
+	MaxConcurrentRequests = maxConcurrentRequests
+	SmallRequest          = smallRequest
+)
+
+func (b *Broker) WatchedClaims() int { return b.leases.Watched() }
+
+func (b *Broker) AwaitedMessages() int { return len(b.finishes.byRef) }
+
+func (b *Broker) SetSendTimeout(d time.Duration) { b.sendTimeout = d }
+
+// SwapClaimRetryTimeout sets the timeout and returns the previous one.
+func (b *Broker) SwapClaimRetryTimeout(d time.Duration) time.Duration {
+	previous := b.claimRetryTimeout
+	b.claimRetryTimeout = d
+	return previous
+}
+
+// HoldStreamMemory takes n bytes of stream memory for another connection.
+func (b *Broker) HoldStreamMemory(n int64) (release func()) {
+	other := b.memory.open("", "other")
+	other.acquire(n)
+	return other.close
+}
+
+// StreamMemory returns the bytes in use and the number of fairness keys that hold them.
+func (b *Broker) StreamMemory() (used int64, keys int) { return b.memory.usage() }
+
+func (b *Broker) RecordSwept(ctx context.Context, swept []storage.SweptMessage) {
+	b.recordSwept(ctx, swept)
+}

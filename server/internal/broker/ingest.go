@@ -1,0 +1,108 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// ingestPage is the number of rows that a request ingests in one storage call.
+const ingestPage = 500
+
+// ingest creates messages from the rows that client transactions have committed (E12), under the
+// server's policy for new queues and payload sizes.
+func (b *Broker) ingest(ctx context.Context, rows storage.IncomingFilter) (storage.IngestResult, error) {
+	p := storage.IngestParams{Rows: rows, MaxPayloadBytes: b.cfg.MaxPayloadBytes}
+	p.NewQueue, p.MaxQueues = b.catalog.CreationPolicy()
+	res, err := b.db.Ingest(ctx, p)
+	// A failed call may have committed part of its work.
+	b.metrics.CountIngested(res)
+	b.recordReusedKeys(ctx, res.ReusedQueues)
+	for _, id := range res.InsertedQueues {
+		b.history.Add(id, history.Point{Enqueued: 1})
+	}
+	for _, q := range res.Created {
+		b.access.Audit(ctx, access.Caller{}.As(access.ActCreateQueue), q.Name, nil, "implicit", true)
+		b.dispatch.WakeName(q.Name)
+	}
+	for _, q := range res.Ready {
+		b.dispatch.ReadyAt(q.QueueID, q.ReadyTime, res.Now)
+	}
+	if res.Refused > 0 {
+		b.log.ErrorContext(ctx, "refused messages that applications committed in their transactions",
+			"count", res.Refused, "remedy", "run queuebox-server refused list")
+	}
+	return res, err
+}
+
+// ingestAll ingests the committed rows that match the filter. It fails with storage.ErrLocked if
+// some are still waiting after the timeout.
+func (b *Broker) ingestAll(ctx context.Context, rows storage.IncomingFilter, timeout time.Duration) error {
+	rows.Limit = ingestPage
+	for deadline := b.now().Add(timeout); ; {
+		res, err := b.ingest(ctx, rows)
+		switch {
+		case err == nil && !res.Left:
+			return nil
+		case err != nil && !errors.Is(err, storage.ErrLocked):
+			return err
+		case !b.now().Before(deadline):
+			return fmt.Errorf("%w: earlier messages from client transactions are still being ingested", storage.ErrLocked)
+		case !res.More:
+			if err := retry.Sleep(ctx, 2*time.Millisecond); err != nil {
+				return fmt.Errorf("%w: %w", storage.ErrUnavailable, err)
+			}
+		}
+	}
+}
+
+// ingestPreceding ingests the committed rows that share an ordering key with ms, so that ms cannot
+// overtake them (O10).
+func (b *Broker) ingestPreceding(ctx context.Context, ms []storage.NewMessage, timeout time.Duration) error {
+	var keys []storage.OrderingKey
+	seen := map[storage.OrderingKey]bool{}
+	for i := range ms {
+		if k := (storage.OrderingKey{Queue: ms[i].Queue, QueueID: ms[i].QueueID, Name: ms[i].OrderingKey}); k.Name != "" && !seen[k] {
+			keys = append(keys, k)
+			seen[k] = true
+		}
+	}
+	if len(keys) == 0 {
+		return nil
+	}
+	return b.ingestAll(ctx, storage.IncomingFilter{Keys: keys}, timeout)
+}
+
+// referenceTimeout limits how long a lookup waits for its message to be ingested.
+const referenceTimeout = 2 * time.Second
+
+// ingestReference ingests the committed row with the given idempotency key, if there is one, so
+// that the reference from a transactional enqueue works as soon as the transaction has committed.
+// If the row was refused, the error gives the reason.
+func (b *Broker) ingestReference(ctx context.Context, queue, key string) error {
+	f := storage.IncomingFilter{Queue: queue, IdempotencyKey: key, Limit: 1}
+	rows, err := b.db.ListIncoming(ctx, f)
+	if err == nil && len(rows) > 0 {
+		wanted := f
+		// A row of the default group has no key in the table, so only its reference finds it.
+		if r := rows[0]; r.OrderingKey != "" && r.OrderingKey != storage.GroupPrefix {
+			wanted = storage.IncomingFilter{Keys: []storage.OrderingKey{{Queue: queue, QueueID: r.QueueID, Name: r.OrderingKey}}}
+		}
+		err = b.ingestAll(ctx, wanted, referenceTimeout)
+	}
+	if err != nil {
+		return err
+	}
+	f.Refused = true
+	if rows, err = b.db.ListIncoming(ctx, f); err == nil && len(rows) > 0 {
+		return api.Errorf(api.ReasonMessageNotFound, "the message was committed but refused: %s; then run queuebox-server refused retry QUEUE --idempotency-key KEY", rows[0].Refusal)
+	}
+	return err
+}

@@ -1,0 +1,109 @@
+package diagnosis_test
+
+import (
+	"cmp"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/faults"
+)
+
+func TestM6ExplainQueue(t *testing.T) {
+	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
+		type settings = storage.QueueSettings
+		plain, keyed := storage.NewMessage{}, storage.NewMessage{OrderingKey: "k"}
+		cases := []struct {
+			queue    string
+			settings settings
+			messages []storage.NewMessage
+			claim    bool           // worker "w" claims one message
+			settle   storage.Action // and settles it
+			// The cause at first, and the problem after 15 seconds, if any.
+			cause, problem api.QueueCause
+			text, command  string // patterns for the finding after 15 seconds
+		}{
+			{queue: "empty", cause: api.CauseEmpty},
+			{queue: "healthy", messages: []storage.NewMessage{plain}, claim: true, cause: api.CauseHealthy, text: `running for 17s on worker "w"`},
+			{queue: "delayed", messages: []storage.NewMessage{{Delay: time.Minute}}, cause: api.CauseOnlyDelayed, text: "ready in 43s"},
+			{
+				queue: "-it's $(x)", settings: settings{Paused: true}, messages: []storage.NewMessage{plain},
+				cause: api.CausePaused, problem: api.CausePaused, command: `^\Qqueuebox-server queues resume -- '-it'\''s $(x)'\E$`,
+			},
+			{queue: "unserved", messages: []storage.NewMessage{plain, plain}, cause: api.CauseNoWorkers, problem: api.CauseNoWorkers, text: "2 ready messages.*No worker was found"},
+			{
+				queue: "abandoned", messages: []storage.NewMessage{plain, plain}, claim: true, settle: storage.ActionComplete,
+				cause: api.CauseHealthy, problem: api.CauseNoWorkers, text: "in the last 17s",
+			},
+			{queue: "busy", messages: []storage.NewMessage{plain, plain}, claim: true, cause: api.CauseWorkersBusy, problem: api.CauseWorkersBusy, text: "All workers are busy"},
+			{
+				queue: "hung", settings: settings{DefaultLease: 5 * time.Second}, messages: []storage.NewMessage{plain}, claim: true,
+				cause: api.CauseHealthy, problem: api.CauseLongRunning, text: `running for 17s on worker "w"`, command: `messages revoke hung m\w+$`,
+			},
+			{
+				queue: "running-head", messages: []storage.NewMessage{keyed, keyed}, claim: true,
+				cause: api.CauseKeyBlockedByRunning, problem: api.CauseKeyBlockedByRunning, text: `key "k".*worker "w"`,
+			},
+			{
+				queue: "delayed-head", messages: []storage.NewMessage{{OrderingKey: "k", Delay: time.Minute}, keyed},
+				cause: api.CauseKeyBlockedByDelayed, problem: api.CauseKeyBlockedByDelayed, text: "ready in 43s",
+			},
+			{
+				queue: "dead-head", settings: settings{Ordering: storage.OrderingBlockOnDead}, messages: []storage.NewMessage{keyed, keyed},
+				claim: true, settle: storage.ActionDeadLetter, cause: api.CauseKeyBlockedByDead, problem: api.CauseKeyBlockedByDead,
+			},
+			{
+				queue: "in-flight", settings: settings{MaxInFlight: 1}, messages: []storage.NewMessage{plain, plain}, claim: true,
+				cause: api.CauseInFlightLimit, problem: api.CauseInFlightLimit, command: "--max-in-flight=2",
+			},
+			{
+				queue: "rate", settings: settings{MaxClaimsPerSecond: 0.01}, messages: []storage.NewMessage{plain, plain}, claim: true,
+				cause: api.CauseRateLimit, problem: api.CauseRateLimit, command: "--max-claims-per-second=0.02",
+			},
+			{queue: "full", settings: settings{MaxMessages: 1}, messages: []storage.NewMessage{plain}, claim: true, cause: api.CauseQueueFull, problem: api.CauseQueueFull},
+		}
+		for _, tc := range cases {
+			_, err := b.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: tc.queue, Settings: tc.settings})
+			require.NoError(t, err)
+			for _, m := range tc.messages {
+				m.Queue = tc.queue
+				_, err = b.Enqueue(t.Context(), access.Caller{}, []storage.NewMessage{m})
+				require.NoError(t, err)
+			}
+			if tc.claim {
+				if m := b.Poll(tc.queue, "w", 1)[0]; tc.settle != 0 {
+					require.NoError(t, b.Apply(broker.Settlement{Queue: tc.queue, Claim: api.RefOf(m), Action: tc.settle}))
+				}
+			}
+		}
+		finding := func(queue string) diagnosis.QueueFinding {
+			x, err := a.ExplainQueue(t.Context(), access.Caller{}, queue)
+			require.NoError(t, err)
+			require.Len(t, x.Findings, 1, queue)
+			require.Empty(t, x.Warnings)
+			return x.Findings[0]
+		}
+		for _, tc := range cases {
+			require.Equal(t, tc.cause, finding(tc.queue).Cause, tc.queue)
+		}
+		require.False(t, finding("busy").Problem || finding("running-head").Problem, "a short wait is normal")
+		time.Sleep(15 * time.Second)
+		for _, tc := range cases {
+			f := finding(tc.queue)
+			require.Equal(t, tc.problem != 0, f.Problem, tc.queue)
+			require.Equal(t, cmp.Or(tc.problem, tc.cause), f.Cause, tc.queue)
+			require.Regexp(t, tc.text, f.Description)
+			require.Regexp(t, tc.command, f.Command)
+		}
+		require.Zero(t, a.Store.Calls(faults.QueueStats), "counting would read every message")
+		_, err := a.ExplainQueue(t.Context(), access.Caller{}, "missing")
+		_ = replicatest.RequireReason(t, err, api.ReasonQueueNotFound)
+	})
+}

@@ -1,0 +1,6 @@
+package diagnosis
+
+const (
+	SampleRows       = sampleRows
+	WorkerPageQueues = workerPageQueues
+)

@@ -1,0 +1,129 @@
+package diagnosis
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
+	"github.com/queuebox/queuebox/server/internal/telemetry"
+)
+
+// queueGauges is a Prometheus collector for the depth, age, pause state and problems of every queue.
+type queueGauges struct {
+	*Diagnoser
+
+	messages, oldest, oldestClaim, paused, countAge, refusedMessages, problem *prometheus.Desc
+}
+
+func newQueueGauges(dg *Diagnoser) *queueGauges {
+	desc := func(name, help string, labels ...string) *prometheus.Desc {
+		return prometheus.NewDesc(name, help, labels, nil)
+	}
+	return &queueGauges{
+		Diagnoser:       dg,
+		messages:        desc("queuebox_queue_messages", "Messages in the database, by state. Every replica reports every queue.", "queue", "state"),
+		oldest:          desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
+		oldestClaim:     desc("queuebox_queue_oldest_claim_age_seconds", "Duration so far of the longest running attempt.", "queue"),
+		paused:          desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
+		countAge:        desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),
+		refusedMessages: desc("queuebox_queue_refused_messages", "Messages from client transactions that could not be added to the queue.", "queue"),
+		problem:         desc("queuebox_problem", "1 if the queue has the problem. The queue label is empty for a problem of a whole replica.", "queue", "cause"),
+	}
+}
+
+// Describe implements prometheus.Collector.
+func (g *queueGauges) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{g.messages, g.oldest, g.oldestClaim, g.paused, g.countAge, g.refusedMessages, g.problem} {
+		ch <- d
+	}
+}
+
+// Collect implements prometheus.Collector. The largest queues, up to Config.QueueLabels of them,
+// each get their own label. The remaining queues are combined under the OtherQueues label.
+func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
+	send := func(d *prometheus.Desc, value float64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
+	}
+	// report sends the combined gauges of a group of queues.
+	report := func(label string, group []CountedQueue) {
+		byState := map[string]int64{}
+		var oldest, oldestClaim time.Duration
+		for i := range group {
+			st := &group[i].Stats
+			byState["ready"] += st.Ready
+			byState["delayed"] += st.Delayed
+			byState["blocked"] += st.Blocked
+			byState["leased"] += st.Leased
+			byState["lease_expired"] += st.LeaseExpired
+			byState["dead"] += st.Dead
+			if !st.OldestClaim.IsZero() {
+				oldestClaim = max(oldestClaim, st.AsOf.Sub(st.OldestClaim))
+			}
+			// The backlog alert must not fire for a paused queue. It checks the paused gauge, which
+			// is not exported for OtherQueues. For OtherQueues, therefore, ignore the ready messages
+			// of paused queues.
+			if !st.OldestReady.IsZero() && (label != telemetry.OtherQueues || !group[i].Paused) {
+				oldest = max(oldest, st.AsOf.Sub(st.OldestReady))
+			}
+		}
+		for state, n := range byState {
+			send(g.messages, float64(n), label, state)
+		}
+		send(g.oldest, oldest.Seconds(), label)
+		send(g.oldestClaim, oldestClaim.Seconds(), label)
+	}
+	ctx, cancel := context.WithTimeout(g.db.Life(), counts.SurveyWait)
+	defer cancel()
+	read := make(chan shared)
+	go func() { read <- g.recentShared(ctx) }()
+	queues, age := g.catalog.Counts.Scrape()
+	s := <-read
+	for label, causes := range g.problemsByLabel(&s) {
+		for cause, n := range causes {
+			send(g.problem, n, label, cause.String())
+		}
+	}
+	send(g.countAge, age.Seconds())
+	for label, n := range g.refusedByLabel(queues) {
+		send(g.refusedMessages, float64(n), label)
+	}
+	for i := range queues {
+		if i == g.cfg.QueueLabels {
+			report(telemetry.OtherQueues, queues[i:])
+			break
+		}
+		report(queues[i].Name, queues[i:i+1])
+		if queues[i].Paused {
+			send(g.paused, 1, queues[i].Name)
+		} else {
+			send(g.paused, 0, queues[i].Name)
+		}
+	}
+}
+
+// refusedByLabel returns the last count of refused messages, and 0 for the other labelled queues.
+// Applications choose the names, so those beyond Config.QueueLabels, and those that are not valid
+// labels, are combined.
+func (g *queueGauges) refusedByLabel(queues []CountedQueue) map[string]int64 {
+	last := g.catalog.Refused.Peek(struct{}{})
+	byLabel := map[string]int64{}
+	if last.Failed && g.now().Sub(last.Loaded) > time.Minute {
+		return nil // a stale count would hide the current counts of other replicas
+	}
+	for i := range min(len(queues), g.cfg.QueueLabels) {
+		byLabel[queues[i].Name] = 0
+	}
+	for i, name := range slices.Sorted(maps.Keys(last.Value)) {
+		label := name
+		if i >= g.cfg.QueueLabels || !utf8.ValidString(name) {
+			label = telemetry.OtherQueues
+		}
+		byLabel[label] += last.Value[name]
+	}
+	return byLabel
+}

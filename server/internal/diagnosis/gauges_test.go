@@ -1,0 +1,133 @@
+package diagnosis_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/internal/costcache"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
+	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/server/options"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/faults"
+)
+
+func TestGaugesNameTheLargestQueues(t *testing.T) {
+	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 2 }, func(t *testing.T, h *replicatest.Replica) {
+		for i, name := range []string{"a", "b", "c", "d"} {
+			h.Fill(name, i+1)
+		}
+		_, err := h.Store.SetPaused(t.Context(), "c", true)
+		require.NoError(t, err)
+		time.Sleep(time.Minute)
+		require.Zero(t, h.Store.Calls(faults.LiveStats), "only a scrape starts a count")
+		require.Subset(t, h.Scrape(), map[string]float64{
+			"queue_messages d ready": 4, "queue_messages c ready": 3, "queue_messages (other) ready": 1 + 2,
+			"queue_paused d": 0, "queue_paused c": 1, "queue_counts_age_seconds": 0,
+		})
+		require.NotContains(t, h.Scrape(), "queue_messages b ready")
+		require.Equal(t, 4, h.Store.Calls(faults.LiveStats), "the second scrape reuses the counts")
+
+		for _, name := range []string{"c", "d"} {
+			_, err = h.Store.DeleteQueue(t.Context(), name, true)
+			require.NoError(t, err)
+		}
+		got := h.ScrapeFor(20 * time.Second)
+		require.Subset(t, got, map[string]float64{"queue_messages b ready": 2, "messages_dead_total b expired": 0})
+		require.NotContains(t, got, "queue_messages d ready")
+		require.NotContains(t, got, "queue_messages (other) ready")
+	})
+}
+
+func TestGaugesDuringAnOutage(t *testing.T) {
+	for _, method := range []faults.Method{faults.ListQueues, faults.LiveStats} {
+		replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
+			h.Fill("q", 1)
+			h.Scrape()
+			h.Store.Inject(method, faults.Fault{Hang: true})
+			require.Contains(t, h.ScrapeFor(40*time.Second), "queue_messages q ready")
+			got := h.ScrapeFor(counts.Timeout)
+			require.NotContains(t, got, "queue_messages q ready")
+			require.Greater(t, got["queue_counts_age_seconds"], counts.Timeout.Seconds())
+			h.Store.Clear()
+			require.Subset(t, h.ScrapeFor(counts.Timeout), map[string]float64{"queue_messages q ready": 1, "queue_counts_age_seconds": 0})
+		})
+	}
+}
+
+// hookedCounts calls a function before each count.
+type hookedCounts struct {
+	storage.Store
+	before func(queueID int64) error
+}
+
+func (s hookedCounts) QueueStats(ctx context.Context, id int64, scope storage.CountScope) (storage.QueueStats, error) {
+	if err := s.before(id); err != nil {
+		return storage.QueueStats{}, err
+	}
+	return s.Store.QueueStats(ctx, id, scope)
+}
+
+func TestGaugesSkipAFailingQueue(t *testing.T) {
+	for _, failure := range []error{storage.ErrUnavailable, errors.New("corrupt index")} {
+		var bad atomic.Int64
+		fail := func(id int64) error {
+			time.Sleep(time.Millisecond)
+			if bad.CompareAndSwap(0, id); bad.Load() == id { // the first queue always fails
+				return failure
+			}
+			return nil
+		}
+		replicatest.Simulate(t, func(c *options.Options) { c.Store, c.QueueLabels = hookedCounts{c.Store, fail}, 0 }, func(t *testing.T, h *replicatest.Replica) {
+			for i := range 5 {
+				h.Fill(fmt.Sprint("q", i), 1)
+			}
+			got := h.ScrapeFor(20 * time.Second)
+			require.Subset(t, got, map[string]float64{"queue_messages (other) ready": 4})
+			require.GreaterOrEqual(t, got["queue_counts_age_seconds"], 10.0)
+		})
+	}
+}
+
+func TestGaugesLimitDatabaseLoad(t *testing.T) {
+	const period, slowQueues = 10 * time.Minute, 10
+	var fastID, fastCounts, slowCounts atomic.Int64
+	delay := func(id int64) error { //nolint:unparam // hookedCounts requires this signature
+		if id == fastID.Load() {
+			fastCounts.Add(1)
+			time.Sleep(time.Millisecond)
+		} else {
+			slowCounts.Add(1)
+			time.Sleep(costcache.MaxCost)
+		}
+		return nil
+	}
+	replicatest.Simulate(t, func(c *options.Options) { c.Store = hookedCounts{c.Store, delay} }, func(t *testing.T, h *replicatest.Replica) {
+		fastID.Store(h.Fill("fast", 1).ID)
+		for i := range slowQueues {
+			h.Fill(fmt.Sprint("slow", i), 1)
+		}
+		h.ScrapeFor(period)
+		busy := time.Duration(slowCounts.Load()) * costcache.MaxCost
+		require.InDelta(t, 0.05, busy.Seconds()/period.Seconds(), 0.02, "share of the time spent counting")
+		require.Greater(t, fastCounts.Load(), int64(55), "every scrape counts the fast queue")
+	})
+}
+
+func TestD18ScrapesDoNotWakeAnIdleDatabase(t *testing.T) {
+	replicatest.Simulate(t, func(c *options.Options) { c.IdlePollInterval = 5 * time.Minute }, func(t *testing.T, h *replicatest.Replica) {
+		h.Fill("q", 1)
+		h.ScrapeFor(time.Minute)
+		before := h.Store.Calls(faults.ListQueues)
+		require.Contains(t, h.ScrapeFor(4*time.Minute), "queue_messages q ready")
+		require.Equal(t, before, h.Store.Calls(faults.ListQueues))
+		h.ScrapeFor(time.Minute)
+		require.Equal(t, before+1, h.Store.Calls(faults.ListQueues))
+	})
+}

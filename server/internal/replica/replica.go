@@ -1,0 +1,131 @@
+// Package replica connects the parts of one server process, apart from its transports and the relay.
+package replica
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
+	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/broker/batch"
+	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
+	"github.com/queuebox/queuebox/server/internal/catalog"
+	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/schedule"
+	"github.com/queuebox/queuebox/server/internal/store"
+	"github.com/queuebox/queuebox/server/internal/telemetry"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
+	"github.com/queuebox/queuebox/server/options"
+)
+
+// Replica holds the parts of one server process that do not depend on a transport.
+type Replica struct {
+	DB        *store.DB
+	Metrics   *telemetry.Metrics
+	History   *history.Recorder
+	Faults    *fault.Table
+	Access    *access.Control
+	Catalog   *catalog.Catalog
+	Broker    *broker.Broker
+	Admin     *admin.Admin
+	Scheduler *schedule.Scheduler
+	Diagnoser *diagnosis.Diagnoser
+}
+
+// New connects the parts without querying the database, and registers their metrics. The
+// caller must call [Replica.Run].
+func New(o options.Options) (*Replica, error) {
+	if err := validate(&o); err != nil {
+		return nil, fmt.Errorf("invalid configuration: %w", err)
+	}
+	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
+	db, err := store.New(o.Store, o.Registry, o.IdlePollInterval, now)
+	if err != nil {
+		return nil, fmt.Errorf("register metrics: %w", err)
+	}
+	r := &Replica{
+		DB:      db,
+		Metrics: telemetry.NewMetrics(o.QueueLabels, batch.LaneNames(), dispatch.Causes()),
+		History: history.New(history.Config{Store: db, Now: now, DatabaseTime: db.Clock.Read, Logger: o.Logger}),
+		Faults:  fault.NewTable(db, o.Replica, now),
+	}
+	r.Access = access.New(access.Config{
+		RequirePrincipal: o.RequirePrincipal,
+		PrincipalLimits:  o.PrincipalLimits,
+		AuditLogger:      cmp.Or(o.AuditLogger, o.Logger),
+		Origin:           o.Origin,
+		Now:              now,
+	}, db.Gate, r.Metrics)
+	r.Catalog = catalog.New(catalog.Config{
+		CreateQueues:  o.CreateQueues,
+		MaxQueues:     o.MaxQueues,
+		QueueDefaults: o.QueueDefaults,
+		QueueLabels:   o.QueueLabels,
+		Logger:        o.Logger,
+		Now:           now,
+	}, db, r.Access, r.Metrics)
+	r.Broker = broker.New(broker.Config{
+		Replica:         o.Replica,
+		MaxPayloadBytes: o.MaxPayloadBytes,
+		MaxWait:         o.MaxWait,
+		PollInterval:    o.PollInterval,
+		MaxWaiters:      o.MaxWaiters,
+		MaxStreamBytes:  o.MaxStreamBytes,
+		Batching:        o.Batching,
+		BeforeClaim:     o.BeforeClaim,
+		Logger:          o.Logger,
+		Now:             now,
+	}, db, r.Access, r.Catalog, r.Metrics, r.History, telemetry.NewTracer(o.TracerProvider, o.Version))
+	r.Scheduler = schedule.New(schedule.Config{
+		CreateQueues:    o.CreateQueues,
+		QueueDefaults:   o.QueueDefaults,
+		MaxSchedules:    o.MaxSchedules,
+		MaxPayloadBytes: o.MaxPayloadBytes,
+		Logger:          o.Logger,
+		Now:             now,
+	}, db, r.Access, r.Catalog, r.Broker, r.Metrics, r.Faults)
+	r.Admin = admin.New(admin.Config{
+		Version:         o.Version,
+		CreateQueues:    o.CreateQueues,
+		QueueDefaults:   o.QueueDefaults,
+		MaxPayloadBytes: o.MaxPayloadBytes,
+		MaxWait:         o.MaxWait,
+		RetentionNeed:   r.Scheduler.RetentionNeed,
+		Logger:          o.Logger,
+		Now:             now,
+	}, db, r.Access, r.Catalog, r.Broker, r.Metrics, r.History)
+	r.Diagnoser = diagnosis.New(diagnosis.Config{
+		Version:     o.Version,
+		Replica:     o.Replica,
+		QueueLabels: o.QueueLabels,
+		Now:         now,
+	}, db, r.Access, r.Catalog, r.Broker, r.Admin, r.Metrics, r.History, r.Faults)
+
+	r.Metrics.Observe("queuebox_build_info", "Always 1, labeled with the version and storage backend.",
+		prometheus.Labels{"version": o.Version, "storage": db.Capabilities().Name}, func() int { return 1 })
+	if err := r.Metrics.Register(o.Registry); err != nil {
+		db.Abort()
+		return nil, fmt.Errorf("register metrics: %w", err)
+	}
+	return r, nil
+}
+
+// Run runs the background work of all parts until ctx ends. It then aborts the storage calls in
+// progress and waits for that work. It must be called exactly once, and does not close the store.
+func (r *Replica) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	wg.Go(func() { r.Access.Run(ctx) })
+	wg.Go(func() { r.History.Run(ctx) })
+	wg.Go(func() { r.Faults.Run(ctx) })
+	wg.Go(func() { r.Scheduler.Run(ctx) })
+	r.Broker.Run(ctx)
+	r.Catalog.Counts.Wait()
+	wg.Wait()
+}

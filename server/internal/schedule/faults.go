@@ -1,0 +1,75 @@
+package schedule
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// failingFor exceeds the time between two failed attempts to enqueue a tick, even if they hang.
+	failingFor = 75 * time.Second
+	// missedFor is how long a lost tick is reported.
+	missedFor = 15 * time.Minute
+)
+
+// scheduleFault returns a fault without its description. A file's schedule has the subject of its
+// relay stage.
+func scheduleFault(d *Definition) fault.Fault {
+	f := fault.Fault{Cause: api.CauseScheduleMissed, Queue: d.Queue, Owner: d.Owner.Name, Subject: "schedule " + d.Name}
+	if d.Version != 0 {
+		f.Subject = "stored " + d.ID
+	}
+	f.Command = api.QueueCommand("schedules list", d.Queue)
+	return f
+}
+
+// trackAttempt raises a fault while the attempts to enqueue a schedule's ticks fail.
+func (s *Scheduler) trackAttempt(d *Definition, err error) {
+	f := scheduleFault(d)
+	if err == nil {
+		s.faults.Clear(f.Cause, f.Subject)
+		return
+	}
+	f.Grace = fault.UsualGrace
+	f.Lasts = failingFor
+	f.Description = fmt.Sprintf("Schedule %q is overdue, because it cannot enqueue its message: %s.", d.Name, scheduleError(err))
+	s.faults.Raise(f)
+}
+
+// checkDropped raises a fault if no replica has enqueued a tick that this replica has dropped.
+func (s *Scheduler) checkDropped(ctx context.Context, d *Definition, tick time.Time, beforeStart bool) {
+	ctx, cancel := s.db.Statement(ctx)
+	defer cancel()
+	if beforeStart && d.Version == 0 {
+		// Nothing else records since when a file has had the schedule.
+		mark, err := s.db.SwapMark(ctx, "schedule "+d.Name, d.Queue+" "+d.Timing())
+		if err != nil || string(mark.Body) != d.Queue+" "+d.Timing() || tick.Before(mark.WriteTime) {
+			return
+		}
+	}
+	q, found, _ := s.catalog.Find(ctx, d.Queue) // a failure leaves the tick unchecked
+	now, err := s.db.Clock.Read(ctx)
+	age := now.Sub(tick) + time.Minute // leaves time for the lookup
+	forgotten := age >= q.CompletedRetention || q.DeadRetention != 0 && age >= q.DeadRetention
+	if !found || err != nil || beforeStart && (forgotten || d.Overlap == "skip" || tick.Before(q.CreateTime)) {
+		return // the absence of the message would prove nothing
+	}
+	if _, err := s.db.FindByKey(ctx, q.ID, d.Message(tick).IdempotencyKey); errors.Is(err, storage.ErrMessageNotFound) {
+		// A purge may have deleted the message. If not, the replica that ran it has reported the tick.
+		if beforeStart && s.db.LastPurge(ctx).After(tick) {
+			return
+		}
+		f := scheduleFault(d)
+		f.Subject = f.Subject + " missed"
+		f.Lasts = missedFor
+		f.Description = fmt.Sprintf("Schedule %q missed its run at %s, and perhaps earlier ones. Run it now if necessary. To make up for such runs, raise catch-up or set missed to all.",
+			d.Name, tick.UTC().Format(time.RFC3339))
+		s.faults.Raise(f)
+	}
+}

@@ -1,0 +1,9 @@
+package schedule_test
+
+import (
+	"testing"
+
+	"github.com/queuebox/queuebox/test/testutil/leaktest"
+)
+
+func TestMain(m *testing.M) { leaktest.Main(m) }

@@ -1,0 +1,386 @@
+// Package telemetry records what happens to messages in metrics, traces and each queue's history.
+package telemetry
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
+
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// OtherQueues is the metric label value shared by all queues that do not have their own. At most
+// Config.QueueLabels queues have their own.
+const OtherQueues = "(other)"
+
+// Metrics holds the broker's metrics, which docs/reference/metrics.md describes. Its exported
+// methods implement dispatch.Metrics and batch.Metrics.
+type Metrics struct {
+	collectors []prometheus.Collector
+
+	enqueues, duplicates, claims, settlements, rejections *prometheus.CounterVec
+	Cancels, Revokes, redrives, purges                    *prometheus.CounterVec
+	claimStatements, claimsLimited, unclaims              *prometheus.CounterVec
+	notificationsSent, signals, deaths, reclaims          *prometheus.CounterVec
+	batchRejections, batchSplits, claimsLost, ingested    *prometheus.CounterVec
+
+	RenewalsOK, RenewalsLost, notificationsReceived, panics prometheus.Counter
+	WorkDelivered, WorkLeasesEnded, SlowStreams             prometheus.Counter
+
+	listenConnected, HeartbeatStreams, WorkStreams, StreamBytes prometheus.Gauge
+
+	waitTimes, runTimes *prometheus.HistogramVec
+
+	lanes map[string]laneSeries
+
+	maxQueueLabels int
+	Other          *QueueSeries
+	mu             sync.RWMutex
+	queues         map[string]*QueueSeries
+}
+
+// QueueSeries caches a queue's counters, because looking up a counter by label is several times
+// slower than incrementing it.
+type QueueSeries struct {
+	Label string
+
+	enqueued, duplicate, claimed, Redriven, Purged, Reclaimed prometheus.Counter
+	WaitTime, RunTime                                         prometheus.Observer
+
+	Settled  [storage.OutcomeCancelled + 1]prometheus.Counter
+	rejected map[storage.ItemStatus]prometheus.Counter
+	dead     map[storage.DeadReason]prometheus.Counter
+
+	// LeaseLog limits the rate of log lines about expired leases.
+	LeaseLog *rate.Limiter
+}
+
+// CountDead counts a new dead letter. It does nothing for DeadReasonNone.
+func (s *QueueSeries) CountDead(reason storage.DeadReason) {
+	if c := s.dead[reason]; c != nil {
+		c.Inc()
+	}
+}
+
+type laneSeries struct {
+	items    prometheus.Observer
+	requests prometheus.Counter
+}
+
+// NewMetrics returns the metrics of a replica. lanes and causes are the names of the batching lanes
+// and of the triggers of claim statements.
+func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
+	m := &Metrics{maxQueueLabels: maxQueueLabels, queues: map[string]*QueueSeries{}, lanes: map[string]laneSeries{}}
+	m.enqueues = m.Vec("queuebox_messages_enqueued_total", "Messages inserted.", "queue")
+	m.duplicates = m.Vec("queuebox_enqueue_duplicates_total", "Messages deduplicated by their idempotency key.", "queue")
+	m.claims = m.Vec("queuebox_messages_claimed_total", "Messages delivered to workers, including claim replays.", "queue")
+	m.settlements = m.Vec("queuebox_messages_settled_total", "Settlements applied, by outcome.", "queue", "outcome")
+	m.rejections = m.Vec("queuebox_settlements_refused_total", "Settlements that changed nothing, by reason.", "queue", "reason")
+	m.Cancels = m.Vec("queuebox_cancels_total", "Cancel requests, by resulting state.", "queue", "state")
+	m.Revokes = m.Vec("queuebox_revokes_total", "RevokeClaim requests, by result.", "queue", "result")
+	m.redrives = m.Vec("queuebox_redriven_total", "Dead messages returned to pending by RedriveMessages.", "queue")
+	m.purges = m.Vec("queuebox_purged_total", "Messages deleted by PurgeMessages.", "queue")
+	m.deaths = m.Vec("queuebox_messages_dead_total", "Messages that became dead letters, by reason.", "queue", "reason")
+	m.reclaims = m.Vec("queuebox_leases_reclaimed_total", "Expired leases ended by a new claim or by the sweep.", "queue")
+	m.ingested = m.Vec("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result")
+	m.CountIngested(storage.IngestResult{})
+	seconds := []float64{.005, .025, .1, .5, 2.5, 10, 60, 300, 1800, 10800}
+	m.waitTimes = m.histogram("queuebox_message_wait_seconds", "Time from a message's ready time to its claim.", "queue", seconds)
+	m.runTimes = m.histogram("queuebox_message_run_seconds", "Time from a claim to its settlement.", "queue", seconds)
+	m.Other = m.newQueueSeries(OtherQueues)
+
+	renewals := m.Vec("queuebox_renewals_total", "Lease renewals, by result.", "result")
+	m.RenewalsOK = renewals.WithLabelValues("ok")
+	m.RenewalsLost = renewals.WithLabelValues("lost")
+	m.claimStatements = m.Vec("queuebox_claim_statements_total", "Claim statements, by trigger.", "cause")
+	for _, c := range causes {
+		m.claimStatements.WithLabelValues(c)
+	}
+	m.claimsLimited = m.Enum("queuebox_claims_limited_total", "Claim statements restricted by a queue limit.", "limit", "in_flight", "rate")
+	m.unclaims = m.Enum("queuebox_unclaims_total", "Claims undone because they could not be delivered.", "result", "unclaimed", "kept", "failed")
+	m.notificationsSent = m.Enum("queuebox_notifications_sent_total", "Notifications sent to other replicas.", "result", "ok", "failed")
+	m.signals = m.Enum("queuebox_signals_total", "Claim signals sent on streams.", "signal", "lost", "stop_requested")
+	m.claimsLost = m.Enum("queuebox_claims_lost_total", "Claims ended by lease expiry or revocation.", "component", "pull", "outbox", "inbox")
+
+	m.notificationsReceived = m.counter("queuebox_notifications_received_total", "Notifications received from the database.")
+	m.panics = m.counter("queuebox_panics_total", "Panics recovered while serving requests.")
+	m.WorkDelivered = m.counter("queuebox_work_delivered_total", "Messages delivered on Work streams.")
+	m.WorkLeasesEnded = m.counter("queuebox_work_leases_ended_total", "Leases ended by release_on_close.")
+	m.SlowStreams = m.counter("queuebox_slow_streams_closed_total", "Streams closed because the client stopped reading.")
+	m.listenConnected = m.gauge("queuebox_listen_connected", "1 while the notification connection is up.")
+	m.HeartbeatStreams = m.gauge("queuebox_heartbeat_streams", "Open Heartbeat streams.")
+	m.WorkStreams = m.gauge("queuebox_work_streams", "Open Work streams.")
+	m.StreamBytes = m.gauge("queuebox_stream_bytes", "Estimated memory held by pending stream requests and deliveries.")
+
+	m.batchRejections = m.Enum("queuebox_batch_rejected_total", "Requests rejected because their lane was full.", "lane", lanes...)
+	m.batchSplits = m.Enum("queuebox_batch_splits_total", "Failed batches that were split and retried.", "lane", lanes...)
+	requests := m.Vec("queuebox_batch_requests_total", "Requests included in batches.", "lane")
+	items := m.histogram("queuebox_batch_items", "Messages per batch.", "lane", prometheus.ExponentialBuckets(1, 4, 6))
+	for _, lane := range lanes {
+		m.lanes[lane] = laneSeries{items.WithLabelValues(lane), requests.WithLabelValues(lane)}
+	}
+	return m
+}
+
+// Observe adds a gauge whose value is computed at scrape time.
+func (m *Metrics) Observe(name, help string, labels prometheus.Labels, value func() int) {
+	opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}
+	m.collectors = append(m.collectors, prometheus.NewGaugeFunc(opts, func() float64 { return float64(value()) }))
+}
+
+// Vec adds a counter with the given labels.
+func (m *Metrics) Vec(name, help string, labels ...string) *prometheus.CounterVec {
+	c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	m.collectors = append(m.collectors, c)
+	return c
+}
+
+// Enum adds a counter with one label and a fixed set of label values. It initializes each series to
+// zero, so that the Prometheus rate function sees the first increment.
+func (m *Metrics) Enum(name, help, label string, values ...string) *prometheus.CounterVec {
+	c := m.Vec(name, help, label)
+	for _, v := range values {
+		c.WithLabelValues(v)
+	}
+	return c
+}
+
+func (m *Metrics) counter(name, help string) prometheus.Counter {
+	return m.Vec(name, help).WithLabelValues()
+}
+
+func (m *Metrics) histogram(name, help, label string, buckets []float64) *prometheus.HistogramVec {
+	h := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets}, []string{label})
+	m.collectors = append(m.collectors, h)
+	return h
+}
+
+func (m *Metrics) gauge(name, help string) prometheus.Gauge {
+	g := prometheus.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
+	m.collectors = append(m.collectors, g)
+	return g
+}
+
+// Queue returns a queue's counters. To bound metric cardinality, only the first maxQueueLabels
+// queues get their own label; the rest share OtherQueues.
+func (m *Metrics) Queue(name string) *QueueSeries {
+	m.mu.RLock()
+	s, full := m.queues[name], len(m.queues) >= m.maxQueueLabels
+	m.mu.RUnlock()
+	if s == nil && !full {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.queues[name] == nil && len(m.queues) < m.maxQueueLabels {
+			m.queues[name] = m.newQueueSeries(name)
+		}
+		s = m.queues[name]
+	}
+	return cmp.Or(s, m.Other)
+}
+
+// QueueNames returns the names of the queues that have their own metric label.
+func (m *Metrics) QueueNames() []string {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return slices.Collect(maps.Keys(m.queues))
+}
+
+// ForgetQueue removes a queue's time series. The number of queue labels is limited, so this frees a
+// label for another queue.
+func (m *Metrics) ForgetQueue(name string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.queues, name)
+	for _, c := range m.collectors {
+		if vec, ok := c.(interface{ DeletePartialMatch(prometheus.Labels) int }); ok && name != OtherQueues {
+			vec.DeletePartialMatch(prometheus.Labels{"queue": name})
+		}
+	}
+}
+
+func (m *Metrics) newQueueSeries(label string) *QueueSeries {
+	s := &QueueSeries{
+		Label: label, enqueued: m.enqueues.WithLabelValues(label), duplicate: m.duplicates.WithLabelValues(label),
+		claimed: m.claims.WithLabelValues(label), Redriven: m.redrives.WithLabelValues(label), Purged: m.purges.WithLabelValues(label),
+		Reclaimed: m.reclaims.WithLabelValues(label), WaitTime: m.waitTimes.WithLabelValues(label), RunTime: m.runTimes.WithLabelValues(label),
+		LeaseLog: rate.NewLimiter(rate.Every(leaseLogInterval/leaseLogLines), leaseLogLines),
+		dead:     map[storage.DeadReason]prometheus.Counter{},
+		rejected: map[storage.ItemStatus]prometheus.Counter{
+			storage.ItemLost:      m.rejections.WithLabelValues(label, "claim_lost"),
+			storage.ItemSettled:   m.rejections.WithLabelValues(label, "claim_settled"),
+			storage.ItemNotFound:  m.rejections.WithLabelValues(label, "message_not_found"),
+			storage.ItemUnknown:   m.rejections.WithLabelValues(label, "row_locked"),
+			storage.ItemKeyReused: m.rejections.WithLabelValues(label, "idempotency_key_reused"),
+		},
+	}
+	for o := storage.OutcomeCompleted; o <= storage.OutcomeCancelled; o++ {
+		s.Settled[o] = m.settlements.WithLabelValues(label, api.OutcomeLabel(o))
+	}
+	for r := storage.DeadReasonRejected; api.DeadReasonName(r) != ""; r++ {
+		s.dead[r] = m.deaths.WithLabelValues(label, strings.ToLower(api.DeadReasonName(r)))
+	}
+	for _, state := range []string{"cancelled", "requested", "finished"} {
+		m.Cancels.WithLabelValues(label, state)
+	}
+	for _, result := range []string{"pending", "dead", "cancelled", "not_claimed"} {
+		m.Revokes.WithLabelValues(label, result)
+	}
+	return s
+}
+
+func (m *Metrics) Enqueued(queue string, duplicate bool) {
+	if duplicate {
+		m.Queue(queue).duplicate.Inc()
+	} else {
+		m.Queue(queue).enqueued.Inc()
+	}
+}
+
+func (m *Metrics) Claimed(queue string, n int) {
+	if n > 0 { // an empty claim may name a queue that does not exist, so create no label for it
+		m.Queue(queue).claimed.Add(float64(n))
+	}
+}
+
+func (m *Metrics) Settled(queue string, status storage.ItemStatus, outcome storage.Outcome, n int) {
+	s := m.Queue(queue)
+	c := s.Settled[outcome]
+	if status != storage.ItemApplied {
+		c = s.rejected[status]
+	}
+	if c != nil {
+		c.Add(float64(n))
+	}
+}
+
+// Signalled counts a signal that a stream sent about a claim.
+func (m *Metrics) Signalled(lost bool) {
+	if lost {
+		m.signals.WithLabelValues("lost").Inc()
+	} else {
+		m.signals.WithLabelValues("stop_requested").Inc()
+	}
+}
+
+// Statement counts a claim statement by its trigger.
+func (m *Metrics) Statement(c string) { m.claimStatements.WithLabelValues(c).Inc() }
+
+// Limited counts a claim statement that reached a limit of its queue.
+func (m *Metrics) Limited(l storage.Limit) {
+	if l == storage.LimitInFlight {
+		m.claimsLimited.WithLabelValues("in_flight").Inc()
+	} else {
+		m.claimsLimited.WithLabelValues("rate").Inc()
+	}
+}
+
+// Unclaimed counts claims that were undone.
+func (m *Metrics) Unclaimed(n int, err error) {
+	switch {
+	case err != nil:
+		m.unclaims.WithLabelValues("failed").Inc()
+	case n == 0:
+		m.unclaims.WithLabelValues("kept").Inc()
+	default:
+		m.unclaims.WithLabelValues("unclaimed").Add(float64(n))
+	}
+}
+
+// NotifySent counts a notification to the other replicas.
+func (m *Metrics) NotifySent(err error) {
+	if err != nil {
+		m.notificationsSent.WithLabelValues("failed").Inc()
+	} else {
+		m.notificationsSent.WithLabelValues("ok").Inc()
+	}
+}
+
+// NotifyReceived counts a notification from the database.
+func (m *Metrics) NotifyReceived() { m.notificationsReceived.Inc() }
+
+// ListenUp records the state of the notification connection.
+func (m *Metrics) ListenUp(up bool) {
+	if up {
+		m.listenConnected.Set(1)
+	} else {
+		m.listenConnected.Set(0)
+	}
+}
+
+// Batched records the size of a batch.
+func (m *Metrics) Batched(lane string, requests, items int) {
+	s := m.lanes[lane]
+	s.items.Observe(float64(items))
+	s.requests.Add(float64(requests))
+}
+
+// Rejected counts a request that found its lane full.
+func (m *Metrics) Rejected(lane string) { m.batchRejections.WithLabelValues(lane).Inc() }
+
+// Split counts a failed batch that was split.
+func (m *Metrics) Split(lane string) { m.batchSplits.WithLabelValues(lane).Inc() }
+
+func (m *Metrics) CountIngested(res storage.IngestResult) {
+	m.ingested.WithLabelValues("inserted").Add(float64(res.Inserted))
+	m.ingested.WithLabelValues("duplicate").Add(float64(res.Duplicates))
+	m.ingested.WithLabelValues("key_reused").Add(float64(res.Reused))
+	m.ingested.WithLabelValues("refused").Add(float64(res.Refused))
+}
+
+// Recovered counts a recovered panic and converts it to an error. Call it from the deferred function
+// that called recover, so that the error includes the stack of the panic.
+func (m *Metrics) Recovered(value any) error {
+	m.panics.Inc()
+	return api.FromPanic(value)
+}
+
+// Catch converts a panic to an error. It must be deferred directly.
+func (m *Metrics) Catch(err *error) {
+	if p := recover(); p != nil {
+		*err = m.Recovered(p)
+	}
+}
+
+// Add adds collectors to those that Register registers.
+func (m *Metrics) Add(collectors ...prometheus.Collector) {
+	m.collectors = append(m.collectors, collectors...)
+}
+
+// Register registers all metrics. Call it once, after every part of the server has added its own.
+func (m *Metrics) Register(registry prometheus.Registerer) error {
+	for _, c := range m.collectors {
+		if err := registry.Register(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ClaimsLost returns the queuebox_claims_lost_total counter with the given component label, such
+// as "outbox".
+func (m *Metrics) ClaimsLost(component string) prometheus.Counter {
+	return m.claimsLost.WithLabelValues(component)
+}
+
+// ClaimLost increments queuebox_claims_lost_total for a claim that expired or was revoked. It skips
+// the claims of package relay, which counts its own.
+func (m *Metrics) ClaimLost(workerID string) {
+	if !strings.HasPrefix(workerID, api.RelayWorkerPrefix) {
+		m.claimsLost.WithLabelValues("pull").Inc()
+	}
+}
+
+// These constants limit the rate of log lines about expired leases. A replica writes a burst of up
+// to leaseLogLines lines, and then leaseLogLines per leaseLogInterval. The limit is per queue,
+// except that queues that share a metric label also share the limit.
+const (
+	leaseLogLines    = 10
+	leaseLogInterval = time.Minute
+)
