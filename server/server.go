@@ -167,7 +167,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		MaxConnectionAge: cfg.MaxConnectionAge,
 		Authenticator:    s.authn,
 		Limiter:          limiter,
-		ReplayRejected:   s.relay.ReplayRejected,
+		ReplayRejected:   r.ReplayRejected,
 		ServerOptions:    opts,
 	})
 	if err != nil {

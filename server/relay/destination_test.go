@@ -259,8 +259,7 @@ func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
 				require.Equal(t, tt.failure.DeadCode, m.ReasonCode)
 				require.Equal(t, tt.paused, r.settings("out").Paused)
 				require.EqualValues(t, 80, m.MaxAttempts)
-				status, err := r.Status(t.Context(), access.Caller{})
-				require.NoError(t, err)
+				status := r.Status()
 				require.Equal(t, "send failed: refused token (secret)\uFFFD", status[0].LastError)
 				require.NotContains(t, r.logged()+m.LastError, testSecret)
 

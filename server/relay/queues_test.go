@@ -16,8 +16,7 @@ import (
 
 // disabledStages maps "KIND NAME" to the reason why that stage is disabled.
 func (r *testReplica) disabledStages() map[string]string {
-	all, err := r.Status(r.t.Context(), access.Caller{})
-	require.NoError(r.t, err)
+	all := r.Status()
 	disabled := map[string]string{}
 	for _, s := range all {
 		if s.Disabled != "" {

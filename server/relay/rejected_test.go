@@ -41,7 +41,7 @@ func (r *testReplica) replayAll() (map[string]int64, error) {
 	sum := map[string]int64{}
 	for res := (admin.BulkResult{More: true}); res.More; {
 		var err error
-		if res, err = r.ReplayRejected(r.t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", ResumeToken: res.ResumeToken}); err != nil {
+		if res, err = r.replayRejected(r.t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", ResumeToken: res.ResumeToken}); err != nil {
 			return sum, err
 		}
 		for outcome, n := range res.Outcomes {
@@ -214,7 +214,7 @@ func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 		}
 		old.keep(want...)
 		a, b := startReplica(t, old.store, correctedSource), startReplica(t, old.store, correctedSource)
-		res, err := old.ReplayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", MaxMessages: 5})
+		res, err := old.replayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", MaxMessages: 5})
 		require.NoError(t, err)
 		require.Equal(t, map[string]int64{"rejected": 5}, res.Outcomes)
 		require.True(t, res.More)
@@ -224,7 +224,7 @@ func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 		require.Len(t, crashed.Messages, 1)
 
 		for res = (admin.BulkResult{}); res.Count == 0; {
-			res, err = a.ReplayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", MaxMessages: 1, ResumeToken: res.ResumeToken})
+			res, err = a.replayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in", MaxMessages: 1, ResumeToken: res.ResumeToken})
 			require.NoError(t, err)
 		}
 		require.Equal(t, want[:1], a.payloads("in"))
@@ -253,9 +253,9 @@ func TestIN9ReplayStopsAtAFullQueue(t *testing.T) {
 func TestIN9ReplayNeedsTheAdminRoleAndASource(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.keep("1")
-		_, err := r.ReplayRejected(t.Context(), access.Caller{Principal: &auth.Principal{Name: "tenant"}}, admin.BulkRequest{Queue: "in"})
+		_, err := r.replayRejected(t.Context(), access.Caller{Principal: &auth.Principal{Name: "tenant"}}, admin.BulkRequest{Queue: "in"})
 		require.Equal(t, api.ReasonPermissionDenied, reasonOf(err))
-		_, err = r.ReplayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in.rejected"})
+		_, err = r.replayRejected(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "in.rejected"})
 		require.ErrorContains(t, err, "no source on this replica")
 	})
 }

@@ -83,8 +83,8 @@ type Relay struct {
 	started bool
 }
 
-// New returns a Relay without querying the database. A nil Config has no stages. Package server
-// calls it; programs use server.Server.Relay.
+// New returns a Relay without querying the database. A nil Config has no stages. Only package server
+// can call it; programs set server.Config.Relay and use server.Server.Relay.
 func New(c *Config, parts *replica.Replica, opts Options) (*Relay, error) {
 	r := &Relay{
 		Options:   opts,
@@ -110,6 +110,7 @@ func New(c *Config, parts *replica.Replica, opts Options) (*Relay, error) {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
 	r.diagnoser.HasSource = r.hasSource
+	parts.ReplayRejected = r.replayRejected
 	return r, nil
 }
 

@@ -15,13 +15,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// replaySlice is the time after which ReplayRejected reports its progress.
+// replaySlice is the time after which replayRejected reports its progress.
 const replaySlice = 4 * time.Second
 
-// ReplayRejected serves ReplayMessages for rejected events. It passes the events that a queue's
+// replayRejected serves ReplayMessages for rejected events. It passes the events that a queue's
 // sources rejected through this replica's sources again, oldest first. A request without a
 // ResumeToken starts from the oldest event. The filter must be empty.
-func (r *Relay) ReplayRejected(ctx context.Context, c access.Caller, req admin.BulkRequest) (res admin.BulkResult, err error) {
+func (r *Relay) replayRejected(ctx context.Context, c access.Caller, req admin.BulkRequest) (res admin.BulkResult, err error) {
 	defer api.WrapError(ctx, &err)
 	if ctx, err = r.access.Begin(ctx, &c, access.ActReplay); err != nil {
 		return res, err

@@ -126,8 +126,7 @@ func (c *scheduleCluster) work() int {
 }
 
 func (c *scheduleCluster) status(r *Relay) StageStatus {
-	all, err := r.Status(c.t.Context(), access.Caller{})
-	require.NoError(c.t, err)
+	all := r.Status()
 	return all[0]
 }
 

@@ -1,11 +1,8 @@
 package relay
 
 import (
-	"context"
 	"slices"
 	"time"
-
-	"github.com/queuebox/queuebox/server/internal/access"
 )
 
 // Kind identifies a stage of the relay as a source, router, destination or schedule.
@@ -25,8 +22,7 @@ type StageStatus struct {
 	Name, Queue string
 	// Protocol is set for a source or destination.
 	Protocol string
-	// Targets lists the queues to which a router copies messages. It omits queues that the caller
-	// may not observe.
+	// Targets lists the queues to which a router copies messages.
 	Targets []string
 	// Schedule describes when a schedule enqueues messages, such as "0 3 * * * Europe/Berlin" or
 	// "every 5m". NextRun is the next scheduled time, in the schedule's time zone.
@@ -55,17 +51,13 @@ type Count struct {
 // Configured reports whether the relay has any stage.
 func (r *Relay) Configured() bool { return len(r.config.Load().queues) > 0 }
 
-// Status describes the relay's stages on this replica. It includes a stage only if the caller has
-// the observer role on that stage's queue. It does not query the database.
-func (r *Relay) Status(ctx context.Context, c access.Caller) ([]StageStatus, error) {
-	observable, err := r.access.Observable(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	return r.status(observable), nil
+// Status describes the relay's stages on this replica. It does not query the database.
+func (r *Relay) Status() []StageStatus {
+	return r.StatusOf(func(string) bool { return true })
 }
 
-func (r *Relay) status(observable func(queue string) bool) (all []StageStatus) {
+// StatusOf is like Status, but omits the stages and targets whose queue is not observable.
+func (r *Relay) StatusOf(observable func(queue string) bool) (all []StageStatus) {
 	for _, runner := range r.config.Load().stages() {
 		s := runner.base()
 		if !observable(s.queue) {

@@ -64,10 +64,11 @@ func newFaultRow(f *fault.Report, now time.Time) faultRow {
 }
 
 func (c *console) relay(r *request) error {
-	stages, err := c.Relay.Status(r.ctx, r.caller)
+	observable, err := c.Access.Observable(r.ctx, r.caller)
 	if err != nil {
 		return err
 	}
+	stages := c.Relay.StatusOf(observable)
 	info, err := c.Admin.Info(r.ctx, r.caller)
 	if err != nil {
 		return err

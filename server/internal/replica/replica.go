@@ -37,6 +37,9 @@ type Replica struct {
 	Admin     *admin.Admin
 	Scheduler *schedule.Scheduler
 	Diagnoser *diagnosis.Diagnoser
+
+	// ReplayRejected serves ReplayMessages for the events that sources rejected. The relay sets it.
+	ReplayRejected func(context.Context, access.Caller, admin.BulkRequest) (admin.BulkResult, error)
 }
 
 // New connects the parts without querying the database, and registers their metrics. The
