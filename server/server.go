@@ -110,10 +110,6 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		return nil, fmt.Errorf("invalid configuration: DrainTimeout (%v) must be positive and MaxConnectionAge (%v) must not be negative",
 			cfg.DrainTimeout, cfg.MaxConnectionAge)
 	}
-	if cfg.Origin == nil {
-		cfg.Origin = grpcapi.Origin
-	}
-	cfg.RequirePrincipal = cfg.RequirePrincipal || cfg.Security.AuthFile != ""
 	var r *replica.Replica
 	limiter, collectors, err := newLimiter(&cfg, func(p *auth.Principal, limit string) {
 		r.Access.Refused(context.Background(), p, grpcapi.ActionClose, limit)
@@ -121,10 +117,13 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Delay a principal's claims while its unsent responses pile up. The server could otherwise claim
-	// messages faster than it can send them, and disconnect healthy workers.
-	cfg.BeforeClaim = limiter.WaitForReaders
-	r, err = replica.New(cfg.Options)
+	r, err = replica.New(cfg.Options, replica.Transport{
+		RequirePrincipal: cfg.Security.AuthFile != "",
+		Origin:           grpcapi.Origin,
+		// Delay a principal's claims while its unsent responses pile up. The server could otherwise
+		// claim messages faster than it can send them, and disconnect healthy workers.
+		BeforeClaim: limiter.WaitForReaders,
+	})
 	if err != nil {
 		return nil, err
 	}

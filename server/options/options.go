@@ -3,7 +3,6 @@
 package options
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"os"
@@ -31,20 +30,11 @@ type Options struct {
 	// latest request went to this replica. The default is "hostname/pid".
 	Replica string
 
-	// RequirePrincipal rejects every Caller that has no Principal. It must be set whenever a
-	// transport authenticates its clients. In-process callers can then use auth.Unrestricted.
-	RequirePrincipal bool
 	// PrincipalLimits holds the default limits of a principal (an authenticated caller). Each field
 	// applies unless the principal sets that limit itself. A zero field means no default limit.
 	PrincipalLimits auth.Limits
 	// AuditLogger receives admin actions and rejected requests. If it is nil, Logger receives them.
 	AuditLogger *slog.Logger
-	// Origin, if set, returns the client address and the request id for an audit record, given the
-	// request's context. Package server provides a default for gRPC.
-	Origin func(ctx context.Context) (peer, requestID string)
-	// BeforeClaim, if set, runs before each storage call that claims messages for the principal with
-	// the given [auth.Principal.Owner]. It may delay the claims on that queue. Package server sets it.
-	BeforeClaim func(ctx context.Context, owner string)
 
 	// CreateQueues makes the replica create a missing queue when a message is enqueued to it,
 	// including a follow-up message. The new queue has the settings in QueueDefaults.

@@ -210,7 +210,7 @@ func startReplica(t *testing.T, store storage.Store, config string, configure ..
 	for _, f := range configure {
 		f(&cfg)
 	}
-	b, err := replica.New(cfg)
+	b, err := replica.New(cfg, replica.Transport{})
 	require.NoError(t, err)
 	r.Relay, err = New(r.mustParse(config), b, Options{
 		Logger: cfg.Logger, Registry: r.registry,

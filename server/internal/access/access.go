@@ -271,7 +271,7 @@ func (ac *Control) CheckCredential(ctx context.Context, c *Caller) *api.Error {
 	switch p := c.Principal; {
 	case p == nil:
 		if ac.cfg.RequirePrincipal {
-			return api.Errorf(api.ReasonUnauthenticated, "the request has no principal; send a credential, or set Caller.Principal in an in-process call").With("cause", "MISSING")
+			return api.Errorf(api.ReasonUnauthenticated, "the request has no principal; send a credential").With("cause", "MISSING")
 		}
 	case p.Revoked != nil && p.Revoked.Err() != nil:
 		return api.Errorf(api.ReasonUnauthenticated, "the credential of principal %q was revoked or its grants changed; retry with a valid credential", p.Name).With("cause", "REVOKED")

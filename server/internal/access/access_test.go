@@ -15,6 +15,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/server/internal/replica"
 	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
 	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/storage"
@@ -50,7 +51,7 @@ func requireEnds(t *testing.T, done <-chan error, want api.Reason) *api.Error {
 }
 
 func TestA5AccessControlFailsClosed(t *testing.T) {
-	h, ctx := replicatest.New(t, func(c *options.Options) { c.RequirePrincipal = true }), t.Context()
+	h, ctx := replicatest.NewBehind(t, replica.Transport{RequirePrincipal: true}), t.Context()
 	admin := access.Caller{Principal: auth.Unrestricted("app")}
 	_, err := h.EnqueueOne(ctx, admin, storage.NewMessage{Queue: "q"})
 	require.NoError(t, err)

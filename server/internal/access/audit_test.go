@@ -12,6 +12,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/replica"
 	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
 	"github.com/queuebox/queuebox/server/internal/schedule"
 	"github.com/queuebox/queuebox/server/options"
@@ -20,9 +21,9 @@ import (
 
 func TestA9AuditRecords(t *testing.T) {
 	var log strings.Builder
-	h, ctx := replicatest.New(t, func(c *options.Options) {
+	transport := replica.Transport{Origin: func(context.Context) (string, string) { return "host:1", "r" }}
+	h, ctx := replicatest.NewBehind(t, transport, func(c *options.Options) {
 		c.AuditLogger = slog.New(slog.NewTextHandler(&log, nil))
-		c.Origin = func(context.Context) (string, string) { return "host:1", "r" }
 	}), t.Context()
 	root, producer := h.Principal("ann", "admin:q"), h.Principal("pat", "producer:q")
 	expect := func(head, details string) {

@@ -15,8 +15,8 @@ import (
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/replica"
 	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
-	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
@@ -34,7 +34,7 @@ func withSessions(t *testing.T, test func(t *testing.T, a, b *sessionReplica)) {
 	synctest.Test(t, func(t *testing.T) {
 		store := replicatest.VirtualStore(t)
 		attach := func() *sessionReplica {
-			r := replicatest.Attach(t, store, func(o *options.Options) { o.RequirePrincipal = true })
+			r := replicatest.AttachBehind(t, replica.Transport{RequirePrincipal: true}, store)
 			return &sessionReplica{r, NewSessions(r.DB, r.Access, r.Jobs)}
 		}
 		test(t, attach(), attach())

@@ -98,7 +98,7 @@ func audited(code codes.Code, err error) bool {
 	}
 }
 
-// Origin returns the client address and request id of an RPC, for options.Options.Origin.
+// Origin returns the client address and request id of an RPC, for replica.Transport.Origin.
 func Origin(ctx context.Context) (address, id string) {
 	if p, ok := peer.FromContext(ctx); ok {
 		address = p.Addr.String()

@@ -42,9 +42,22 @@ type Replica struct {
 	ReplayRejected func(context.Context, access.Caller, admin.BulkRequest) (admin.BulkResult, error)
 }
 
+// Transport holds what a replica needs from the transports that serve it. The zero value is valid.
+type Transport struct {
+	// RequirePrincipal rejects every caller that has no principal. It must be set whenever a
+	// transport authenticates its clients.
+	RequirePrincipal bool
+	// Origin, if set, returns the client address and the request id for an audit record, given the
+	// request's context.
+	Origin func(ctx context.Context) (peer, requestID string)
+	// BeforeClaim, if set, runs before each storage call that claims messages for the given owner. It
+	// may delay the claims on that queue.
+	BeforeClaim func(ctx context.Context, owner string)
+}
+
 // New connects the parts without querying the database, and registers their metrics. The
 // caller must call [Replica.Run].
-func New(o options.Options) (*Replica, error) {
+func New(o options.Options, t Transport) (*Replica, error) {
 	if err := validate(&o); err != nil {
 		return nil, fmt.Errorf("invalid configuration: %w", err)
 	}
@@ -60,10 +73,10 @@ func New(o options.Options) (*Replica, error) {
 		Faults:  fault.NewTable(db, o.Replica, now),
 	}
 	r.Access = access.New(access.Config{
-		RequirePrincipal: o.RequirePrincipal,
+		RequirePrincipal: t.RequirePrincipal,
 		PrincipalLimits:  o.PrincipalLimits,
 		AuditLogger:      cmp.Or(o.AuditLogger, o.Logger),
-		Origin:           o.Origin,
+		Origin:           t.Origin,
 		Now:              now,
 	}, db.Gate, r.Metrics)
 	r.Catalog = catalog.New(catalog.Config{
@@ -82,7 +95,7 @@ func New(o options.Options) (*Replica, error) {
 		MaxWaiters:      o.MaxWaiters,
 		MaxStreamBytes:  o.MaxStreamBytes,
 		Batching:        o.Batching,
-		BeforeClaim:     o.BeforeClaim,
+		BeforeClaim:     t.BeforeClaim,
 		Logger:          o.Logger,
 		Now:             now,
 	}, db, r.Access, r.Catalog, r.Metrics, r.History, telemetry.NewTracer(o.TracerProvider, o.Version))

@@ -26,7 +26,7 @@ func TestC13PayloadLimitBeyondTheDatabase(t *testing.T) {
 	cfg.MaxPayloadBytes = 2 << 20
 	require.NoError(t, validate(&cfg))
 	cfg.MaxPayloadBytes++
-	_, err := New(cfg)
+	_, err := New(cfg, Transport{})
 	require.ErrorContains(t, err, "the database accepts at most 2097152")
 	require.ErrorContains(t, err, "--max-payload-bytes")
 }

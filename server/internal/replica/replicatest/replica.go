@@ -51,12 +51,18 @@ type Replica struct {
 // until Start is called.
 func Attach(t *testing.T, store storage.Store, configure ...func(*options.Options)) *Replica {
 	t.Helper()
+	return AttachBehind(t, replica.Transport{}, store, configure...)
+}
+
+// AttachBehind is like Attach for a replica that the given transport serves.
+func AttachBehind(t *testing.T, transport replica.Transport, store storage.Store, configure ...func(*options.Options)) *Replica {
+	t.Helper()
 	h := &Replica{T: t, Store: faults.Wrap(store), Options: options.Default()}
 	h.Options.Store = h.Store
 	for _, f := range configure {
 		f(&h.Options)
 	}
-	r, err := replica.New(h.Options)
+	r, err := replica.New(h.Options, transport)
 	require.NoError(t, err)
 	h.Replica = r
 	h.Broker = r.Broker
@@ -82,9 +88,15 @@ func (h *Replica) Start() *Replica {
 // New returns a running replica on a new SQLite file. Its queues allow leases of a millisecond.
 func New(t *testing.T, configure ...func(*options.Options)) *Replica {
 	t.Helper()
+	return NewBehind(t, replica.Transport{}, configure...)
+}
+
+// NewBehind is like New for a replica that the given transport serves.
+func NewBehind(t *testing.T, transport replica.Transport, configure ...func(*options.Options)) *Replica {
+	t.Helper()
 	path := filepath.Join(t.TempDir(), "q.db")
 	shortLeases := func(o *options.Options) { o.QueueDefaults.MinLease = time.Millisecond }
-	h := Attach(t, open(t, sqlite.Config{Path: path}), slices.Insert(configure, 0, shortLeases)...)
+	h := AttachBehind(t, transport, open(t, sqlite.Config{Path: path}), slices.Insert(configure, 0, shortLeases)...)
 	h.Path = path
 	return h.Start()
 }
