@@ -1,7 +1,7 @@
 // Package server embeds QueueBox in a Go program.
 //
 // Create a Server with [New]. Then call [Server.Serve] to accept gRPC connections, or [Server.Run]
-// to run without a listener. In both cases [Server.Broker] gives in-process access to the queues.
+// to run without a listener. In both cases [Server.Client] returns an in-process Go client.
 // [Server.ServeListeners] can also serve the HTTP/JSON API.
 package server
 
@@ -43,9 +43,7 @@ const settleGrace = 5 * time.Second
 // and buffers apply separately to each listener.
 type Config struct {
 	options.Options
-	// Security configures TLS and authentication. If it enables authentication, in-process callers
-	// of the broker must also identify themselves with an auth.Principal, such as the one that
-	// auth.Unrestricted returns.
+	// Security configures TLS and authentication for the listeners. See also [Server.Client].
 	Security authn.Config
 	// DrainTimeout limits how long Run and Serve continue after their context ends.
 	DrainTimeout time.Duration
@@ -85,6 +83,7 @@ type Server struct {
 	replica  *replica.Replica
 	sessions *console.Sessions
 	grpc     *grpcapi.Server
+	local    *localClients
 	http     *httpapi.Server
 	relay    *relay.Relay
 	inbox    *httpapi.Listener
@@ -103,7 +102,8 @@ type Server struct {
 //
 // The gRPC options in opts are applied after the server's own. Chained interceptors in opts run
 // after the built-in interceptors for logging, metrics, panic recovery, error mapping and
-// authentication. Do not replace the codec or pass grpc.InTapHandle. Configure TLS in
+// authentication. To reject a call, an interceptor returns a gRPC status error. The options apply
+// only to Listeners.GRPC. Do not replace the codec or pass grpc.InTapHandle. Configure TLS in
 // Config.Security, because passing grpc.Creds disables MaxClientConnections and MaxBufferBytes.
 func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if cfg.DrainTimeout <= 0 || cfg.MaxConnectionAge < 0 {
@@ -172,6 +172,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.local = &localClients{newServer: s.grpc.NewInProcess}
 	httpConfig := httpapi.Config{
 		Logger: cfg.Logger, Policy: r.Access, Authenticator: s.authn, Hosts: cfg.HTTPHosts, MaxPayloadBytes: cfg.MaxPayloadBytes,
 		MaxBufferBytes: cfg.bufferLimit(), MaxConnections: cfg.MaxClientConnections, MaxConnectionAge: cfg.MaxConnectionAge,
@@ -186,7 +187,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 // the relay.
 func (s *Server) Relay() *relay.Relay { return s.relay }
 
-// Run runs the broker without a listener until ctx ends. It then shuts down gracefully, waiting at
+// Run runs the server without a listener until ctx ends. It then shuts down gracefully, waiting at
 // most Config.DrainTimeout for work in progress, and returns nil. Run returns an error if the
 // Server has already been started or if the relay (see [Server.Relay]) fails to start.
 func (s *Server) Run(ctx context.Context) error { return s.ServeListeners(ctx, Listeners{}) }
@@ -237,6 +238,7 @@ func (s *Server) run(ctx context.Context, lis Listeners) error {
 	wg.Go(func() { s.authn.Run(background) })
 	wg.Go(func() { s.replica.Run(background) })
 	wg.Go(func() { s.closeEnded(background) })
+	defer s.local.stop()
 
 	if err := s.relay.Start(ctx); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("start the relay: %w", err)
@@ -246,6 +248,7 @@ func (s *Server) run(ctx context.Context, lis Listeners) error {
 	s.checkReady(background)
 	wg.Go(func() { s.watchReady(background) })
 
+	s.local.start()
 	failed := make(chan error, 3)
 	if lis.Inbox != nil {
 		wg.Go(func() { failed <- s.inbox.Serve(lis.Inbox) })
@@ -288,6 +291,7 @@ func (s *Server) drain(ctx context.Context) {
 	go func() {
 		var wg sync.WaitGroup
 		wg.Go(s.grpc.GracefulStop)
+		wg.Go(s.local.gracefulStop)
 		wg.Go(func() { s.http.GracefulStop(ctx) })
 		wg.Go(func() { s.inbox.GracefulStop(ctx) })
 		wg.Wait()
@@ -298,6 +302,7 @@ func (s *Server) drain(ctx context.Context) {
 	case <-ctx.Done():
 		logger.WarnContext(ctx, "drain timeout reached; aborting the remaining requests")
 		s.grpc.Stop()
+		s.local.stop()
 		<-stopped
 	}
 	s.http.Stop()

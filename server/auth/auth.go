@@ -1,5 +1,5 @@
 // Package auth describes who a caller is and what the caller may do. A transport verifies a
-// credential and builds a [Principal]. Package broker enforces the principal's grants and limits.
+// credential and builds a [Principal]. The server enforces the principal's grants and limits.
 // See docs/reference/access.md.
 package auth
 
@@ -142,8 +142,8 @@ type Principal struct {
 	Revoked context.Context //nolint:containedctx // lets waiting calls use context.AfterFunc instead of a goroutine
 }
 
-// Unrestricted returns a principal that has the admin role on all queues and no limits. It is
-// intended for in-process callers. Put the name in parentheses, as in "(relay)", so that no
+// Unrestricted returns a principal that has the admin role on all queues and no limits. The
+// server uses it for its own parts. Put the name in parentheses, as in "(relay)", so that no
 // authenticated caller can have the same name and share its resources.
 func Unrestricted(name string) *Principal {
 	return &Principal{Name: name, Grants: []Grant{{Admin, "*"}}, Limits: Limits{Unlimited, Unlimited, Unlimited, Unlimited, Unlimited}}

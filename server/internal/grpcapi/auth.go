@@ -43,19 +43,23 @@ type authenticator struct {
 	metrics *telemetry.Metrics
 }
 
-// options returns the server options that install the transport credentials and the connection
-// limits. If authentication is enabled, the options also install the authentication interceptors.
-func (a authenticator) options(limiter *connlimit.Limiter) []grpc.ServerOption {
-	creds := insecure.NewCredentials()
+// credentials returns the transport credentials of network connections.
+func (a authenticator) credentials() credentials.TransportCredentials {
 	if config := a.TLSConfig("h2"); config != nil {
-		creds = serverTLS{credentials.NewTLS(config)}
+		return serverTLS{credentials.NewTLS(config)}
 	}
-	opts := limiter.ServerOptions(creds)
-	if a.Required() {
-		opts = append(opts, grpc.ChainUnaryInterceptor(grpcauth.UnaryServerInterceptor(a.require)),
-			grpc.ChainStreamInterceptor(grpcauth.StreamServerInterceptor(a.require)))
+	return insecure.NewCredentials()
+}
+
+// interceptors returns the options that install authentication, if it is enabled.
+func (a authenticator) interceptors() []grpc.ServerOption {
+	if !a.Required() {
+		return nil
 	}
-	return opts
+	return []grpc.ServerOption{
+		grpc.ChainUnaryInterceptor(grpcauth.UnaryServerInterceptor(a.require)),
+		grpc.ChainStreamInterceptor(grpcauth.StreamServerInterceptor(a.require)),
+	}
 }
 
 // AuthFuncOverride exempts the health service from the authentication interceptors.

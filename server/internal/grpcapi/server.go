@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -70,6 +71,11 @@ type Server struct {
 	Gateway *Gateway
 	health  *healthService
 	conns   *connections
+
+	// The following fields are shared with the server that NewInProcess returns.
+	replica        *replica.Replica
+	replayRejected replayFunc
+	common         []grpc.ServerOption
 }
 
 // New returns a Server whose health status is NOT_SERVING.
@@ -91,7 +97,7 @@ func New(r *replica.Replica, cfg Config) (*Server, error) {
 	}
 	codec := newRequestCodec()
 	chain := interceptors(callLog{cfg.Logger, now}, calls, mapper, r.Metrics.Recovered)
-	opts := []grpc.ServerOption{
+	common := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(codec),
 		grpc.UnknownServiceHandler(unknownMethod),
 		grpc.MaxRecvMsgSize(int(MaxRequestBytes(cfg.MaxPayloadBytes))),
@@ -101,36 +107,25 @@ func New(r *replica.Replica, cfg Config) (*Server, error) {
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
-		grpc.NumStreamWorkers(streamWorkers),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(params),
 	}
 	for _, i := range chain {
-		opts = append(opts, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
+		common = append(common, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
 	}
 	guard := authenticator{Authenticator: cfg.Authenticator, access: r.Access, metrics: r.Metrics}
-	opts = append(opts, guard.options(cfg.Limiter)...)
-	s := &Server{Server: grpc.NewServer(append(opts, cfg.ServerOptions...)...), health: &healthService{Server: health.NewServer()}}
-	s.conns = &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}
+	common = append(common, guard.interceptors()...)
+	network := append(cfg.Limiter.ServerOptions(guard.credentials()), grpc.NumStreamWorkers(streamWorkers), grpc.KeepaliveParams(params))
 	shared := newShares(r.Access, cfg.Limiter)
-	s.Gateway = &Gateway{shares: shared, guard: guard, mapper: mapper, codec: codec, chain: chain}
-	for _, service := range []struct {
-		desc *grpc.ServiceDesc
-		impl any
-	}{
-		{&queueboxv1.ProducerService_ServiceDesc, &producerService{connections: s.conns, broker: r.Broker, admin: r.Admin}},
-		{&queueboxv1.WorkerService_ServiceDesc, &workerService{connections: s.conns, broker: r.Broker, errors: mapper}},
-		{&queueboxv1.AdminService_ServiceDesc, &adminService{
-			connections:    s.conns,
-			shares:         shared,
-			access:         r.Access,
-			broker:         r.Broker,
-			admin:          r.Admin,
-			scheduler:      r.Scheduler,
-			diagnoser:      r.Diagnoser,
-			replayRejected: cfg.ReplayRejected,
-		}},
-	} {
+	s := &Server{
+		Server:         grpc.NewServer(slices.Concat(common, network, cfg.ServerOptions)...),
+		Gateway:        &Gateway{shares: shared, guard: guard, mapper: mapper, codec: codec, chain: chain},
+		health:         &healthService{Server: health.NewServer()},
+		conns:          &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10},
+		replica:        r,
+		replayRejected: cfg.ReplayRejected,
+		common:         common,
+	}
+	for _, service := range s.newServices(s.conns) {
 		s.RegisterService(wrapHandlers(service.desc, guard.admit, shared), service.impl)
 		if err := s.Gateway.register(service.desc, service.impl); err != nil {
 			return nil, fmt.Errorf("register %s: %w", service.desc.ServiceName, err)
@@ -141,6 +136,31 @@ func New(r *replica.Replica, cfg Config) (*Server, error) {
 	reflection.Register(reauthenticatingRegistrar{limitedRegistrar{s.Server, shared}, guard})
 	s.SetHealth("starting")
 	return s, nil
+}
+
+// implementation is a QueueBox service with its handlers.
+type implementation struct {
+	desc *grpc.ServiceDesc
+	impl any
+}
+
+// newServices returns the QueueBox services for the callers of conns.
+func (s *Server) newServices(conns *connections) []implementation {
+	r := s.replica
+	return []implementation{
+		{&queueboxv1.ProducerService_ServiceDesc, &producerService{connections: conns, broker: r.Broker, admin: r.Admin}},
+		{&queueboxv1.WorkerService_ServiceDesc, &workerService{connections: conns, broker: r.Broker, errors: s.Gateway.mapper}},
+		{&queueboxv1.AdminService_ServiceDesc, &adminService{
+			connections:    conns,
+			shares:         s.Gateway.shares,
+			access:         r.Access,
+			broker:         r.Broker,
+			admin:          r.Admin,
+			scheduler:      r.Scheduler,
+			diagnoser:      r.Diagnoser,
+			replayRejected: s.replayRejected,
+		}},
+	}
 }
 
 // Serve accepts connections until the server is stopped or the listener fails.
