@@ -20,6 +20,8 @@ type pkg struct {
 	ImportPath string
 	Name       string
 	Standard   bool
+	Dir        string
+	GoFiles    []string
 	Imports    []string // direct imports, excluding test files
 	Deps       []string // transitive imports, excluding test files
 }
@@ -27,7 +29,7 @@ type pkg struct {
 // list runs `go list` in the root of the repository.
 func list(t *testing.T, args ...string) []pkg {
 	t.Helper()
-	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Name,Standard,Imports,Deps"}, args...)...)
+	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Name,Standard,Dir,GoFiles,Imports,Deps"}, args...)...)
 	cmd.Dir = "../.."
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
