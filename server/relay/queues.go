@@ -291,12 +291,11 @@ func (s *stage) awaitRepair(ctx context.Context) {
 	}
 }
 
-// withQueues runs a broker call that enqueues ms. If one of their queues has been deleted,
-// withQueues creates that queue with the configured settings and repeats the call. Letting the
-// broker create the queue implicitly would apply the server's defaults.
+// withQueues runs a broker call that enqueues ms with ExistingQueuesOnly set. If one of their queues
+// has been deleted, withQueues creates that queue with the configured settings and repeats the
+// call. Letting the broker create the queue implicitly would apply the server's defaults.
 func (s *stage) withQueues(ctx context.Context, ms []storage.NewMessage, call func(access.Caller) error) error {
 	c := s.caller()
-	c.ExistingQueuesOnly = true
 	missing := call(c)
 	if reasonOf(missing) != api.ReasonQueueNotFound {
 		return missing

@@ -97,7 +97,7 @@ func New(c *Config, parts *replica.Replica, opts Options) (*Relay, error) {
 		admin:     parts.Admin,
 		scheduler: parts.Scheduler,
 		diagnoser: parts.Diagnoser,
-		caller:    access.Caller{Principal: auth.Unrestricted("(relay)"), UnlimitedFollowUps: true, KeepsRejected: true},
+		caller:    access.Caller{Principal: auth.Unrestricted("(relay)")},
 		now:       time.Now, //nolint:forbidigo // measures intervals only
 	}
 	if c == nil {

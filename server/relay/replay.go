@@ -43,7 +43,7 @@ func (r *Relay) replayRejected(ctx context.Context, c access.Caller, req admin.B
 		return res, api.InvalidField(api.ReasonInvalidArgument, "queue", "is %q, which no source on this replica uses; name a source's queue", req.Queue)
 	}
 
-	self := access.Caller{Principal: r.caller.Principal, ExistingQueuesOnly: true}.As(access.ActReplay)
+	self := access.Caller{Principal: r.caller.Principal}.As(access.ActReplay)
 	kept, found, err := r.catalog.For(self).Refresh(ctx, req.Queue+api.RejectedSuffix)
 	switch {
 	case !found:
@@ -129,6 +129,7 @@ func (r *Relay) reprocess(ctx context.Context, c access.Caller, queue string, m 
 	settle := func(s broker.Settlement) (storage.Settled, error) {
 		s.Queue = queue + api.RejectedSuffix
 		s.Claim = api.RefOf(*m)
+		s.ExistingQueuesOnly = true
 		res, _, err := r.broker.SettleOne(ctx, c, s)
 		return res, err
 	}

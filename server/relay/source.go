@@ -17,6 +17,7 @@ import (
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/relay/expr"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -271,13 +272,19 @@ func (s *Source) identify(e *Event) {
 	}
 }
 
-// enqueueOne makes one attempt to commit m. The status is empty unless m is stored or a duplicate.
-func (s *Source) enqueueOne(ctx context.Context, m *storage.NewMessage) (Status, *Rejection, error) {
-	var res storage.EnqueueResult
-	err := s.withQueues(ctx, []storage.NewMessage{*m}, func(c access.Caller) (err error) {
-		res, err = s.relay.broker.EnqueueOne(ctx, c, *m)
+// store enqueues the messages of events, or those that keep rejected events.
+func (s *Source) store(ctx context.Context, ms ...storage.NewMessage) (res storage.EnqueueResult, err error) {
+	opts := broker.EnqueueOptions{ExistingQueuesOnly: true, AllowRejectedKey: true}
+	err = s.withQueues(ctx, ms, func(c access.Caller) (err error) {
+		res, err = s.relay.broker.EnqueueWith(ctx, c, opts, ms...)
 		return err
 	})
+	return res, err
+}
+
+// enqueueOne makes one attempt to commit m. The status is empty unless m is stored or a duplicate.
+func (s *Source) enqueueOne(ctx context.Context, m *storage.NewMessage) (Status, *Rejection, error) {
+	res, err := s.store(ctx, *m)
 	if err == nil {
 		return statusOf(&res.Items[0]), nil, nil
 	}
@@ -364,11 +371,7 @@ func (s *Source) enqueue(ctx context.Context, batch []pending) error {
 		for i := range batch {
 			messages[i] = batch[i].message
 		}
-		var res storage.EnqueueResult
-		err := s.withQueues(ctx, messages, func(c access.Caller) (err error) {
-			res, err = s.relay.broker.Enqueue(ctx, c, messages)
-			return err
-		})
+		res, err := s.store(ctx, messages...)
 		switch status, rejection := classify(err); {
 		case err == nil:
 			for i := range batch {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/wireid"
+	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 	"github.com/queuebox/queuebox/storage"
@@ -36,7 +37,7 @@ func (d *destination) reportFailures(ctx context.Context) {
 	found, streaks := d.failing()
 	for i, s := range streaks {
 		// Another replica may have delivered the message, and then this one has nothing left to try.
-		m, err := d.relay.admin.GetMessage(ctx, d.caller(), d.queue, wireid.Message(s.message), false)
+		m, err := d.relay.admin.GetMessage(ctx, d.caller(), admin.GetRequest{Target: api.Target{Queue: d.queue, MessageID: wireid.Message(s.message)}})
 		ended := !m.FinishTime.IsZero() || reasonOf(err) == api.ReasonMessageNotFound
 		if m.State == storage.StateCompleted || ended && d.now().Sub(s.last) > fault.UsualGrace {
 			d.forget(found[i], s)

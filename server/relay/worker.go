@@ -122,7 +122,11 @@ func (w *worker) claim(ctx context.Context) error {
 	}
 	w.handler.ready(ctx)
 	res, err := w.relay.broker.Claim(ctx, w.caller(), broker.ClaimRequest{
-		Queue: w.queue, MaxMessages: w.free(), Wait: claimWait, WorkerID: api.RelayWorkerPrefix + string(w.kind) + "/" + w.name,
+		Queue:       w.queue,
+		MaxMessages: w.free(),
+		Wait:        claimWait,
+		WorkerID:    api.RelayWorkerPrefix + string(w.kind) + "/" + w.name,
+		Uncounted:   true,
 	})
 	switch {
 	case err != nil:
@@ -240,6 +244,8 @@ func (w *worker) settleJob(j *job, s broker.Settlement) bool {
 		}
 		s.Queue = w.queue
 		s.Claim = j.claim
+		s.ExistingQueuesOnly = true
+		s.UnlimitedFollowUps = true
 		var res storage.Settled
 		err := w.withQueues(w.settle, s.FollowUps, func(c access.Caller) (err error) {
 			res, _, err = w.relay.broker.SettleOne(w.settle, c, s)
@@ -329,7 +335,6 @@ func (w *worker) renew(ctx context.Context) error {
 func (s *stage) caller() access.Caller {
 	c := s.relay.caller
 	c.FairnessKey = s
-	c.UncountedClaims = true
 	c.Peer = &access.Peer{UserAgent: s.agent}
 	return c
 }

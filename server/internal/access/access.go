@@ -347,15 +347,12 @@ func ReadAction(a Action, withPayload bool) Action {
 	return a
 }
 
-// Redact clears the payload, result and checkpoint of m unless c may read them and wants them. An
-// operation that returns m must also call [Control.AuditRead].
+// Redact clears the payload, result and checkpoint of m unless c may read them. An operation that
+// returns m must also call [Control.AuditRead].
 func (ac *Control) Redact(c Caller, queue string, m *storage.Message) {
-	unwanted := c.OmitResults && c.action != actReadPayloads
 	c.action = actReadPayloads
-	if unwanted || !ac.Permits(&c, queue) {
-		m.Payload = nil
-		m.Result = nil
-		m.Checkpoint = nil
+	if !ac.Permits(&c, queue) {
+		api.OmitContent(m)
 	}
 }
 

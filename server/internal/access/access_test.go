@@ -88,7 +88,7 @@ func TestA5EachItemIsAuthorized(t *testing.T) {
 	claimed, err := h.Claim(ctx, access.Caller{}, broker.ClaimRequest{Queue: "other"})
 	require.NoError(t, err)
 	stolen := api.RefOf(claimed.Messages[0])
-	before, err := h.GetMessage(ctx, access.Caller{}, "other", stolen.MessageID, true)
+	before, err := h.GetMessage(ctx, access.Caller{}, admin.GetRequest{Target: api.Target{Queue: "other", MessageID: stolen.MessageID}, IncludePayload: true})
 	require.NoError(t, err)
 
 	work := openPipeAs(t, c, h.Work)
@@ -127,7 +127,7 @@ func TestA5EachItemIsAuthorized(t *testing.T) {
 		_ = replicatest.RequireReason(t, resp.Renewed.Items[0].Err, []api.Reason{api.ReasonMessageNotFound, api.ReasonPermissionDenied}[i])
 	}
 
-	after, err := h.GetMessage(ctx, access.Caller{}, "other", stolen.MessageID, true)
+	after, err := h.GetMessage(ctx, access.Caller{}, admin.GetRequest{Target: api.Target{Queue: "other", MessageID: stolen.MessageID}, IncludePayload: true})
 	require.NoError(t, err)
 	require.Equal(t, before, after)
 	_, err = h.GetQueue(ctx, access.Caller{}, "missing")
@@ -143,7 +143,7 @@ func TestA5ObserverCannotReadPayloadsOrResults(t *testing.T) {
 	for _, withPayload := range []bool{false, true} {
 		for _, grant := range []string{"observer:q", "admin:q"} {
 			c := h.Principal("p", grant, "admin:other")
-			m, getErr := h.GetMessage(ctx, c, "q", s.Claim.MessageID, withPayload)
+			m, getErr := h.GetMessage(ctx, c, admin.GetRequest{Target: api.Target{Queue: "q", MessageID: s.Claim.MessageID}, IncludePayload: withPayload})
 			list, _, listErr := h.ListMessages(ctx, c, admin.ListRequest{Queue: "q", IncludePayload: withPayload})
 			if withPayload && grant == "observer:q" {
 				_ = replicatest.RequireReason(t, getErr, api.ReasonPermissionDenied)

@@ -73,7 +73,7 @@ func TestA9AuditFollowsTheDataReturned(t *testing.T) {
 	// Each read returns the content that it obtained. A denied read returns none.
 	reads := map[string]func(c access.Caller, id string, payload bool) []byte{
 		"GetMessage": func(c access.Caller, id string, payload bool) []byte {
-			m, _ := h.GetMessage(ctx, c, "q", id, payload)
+			m, _ := h.GetMessage(ctx, c, admin.GetRequest{Target: api.Target{Queue: "q", MessageID: id}, IncludePayload: payload})
 			return slices.Concat(m.Payload, m.Result, m.Checkpoint)
 		},
 		"ListMessages": func(c access.Caller, id string, payload bool) (content []byte) {
@@ -109,9 +109,12 @@ func TestA9AuditFollowsTheDataReturned(t *testing.T) {
 			check(name, h.Principal("p", grant), with.Claim.MessageID, false, false)
 		}
 	}
-	root.OmitResults = true
-	check("GetMessage", root, with.Claim.MessageID, false, false)
-	check("GetMessage", root, with.Claim.MessageID, true, true)
+	reads["GetMessage with OmitResult"] = func(c access.Caller, id string, payload bool) []byte {
+		m, _ := h.GetMessage(t.Context(), c, admin.GetRequest{Target: api.Target{Queue: "q", MessageID: id}, IncludePayload: payload, OmitResult: true})
+		return slices.Concat(m.Payload, m.Result)
+	}
+	check("GetMessage with OmitResult", root, with.Claim.MessageID, false, false)
+	check("GetMessage with OmitResult", root, with.Claim.MessageID, true, true)
 
 	log.Reset()
 	require.NotEmpty(t, reads["WaitMessage"](h.Principal("p", "producer:q"), with.Claim.MessageID, false))

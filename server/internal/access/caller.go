@@ -24,27 +24,11 @@ type Caller struct {
 	// ReconnectAt, if set, is the time at which the broker asks the worker to replace its streams
 	// with new ones.
 	ReconnectAt time.Time
-	// ExistingQueuesOnly stops the caller from creating a missing queue by enqueueing to it, even if
-	// Config.CreateQueues is set. It also applies to the follow-up messages that a worker enqueues
-	// when it reports a message's outcome.
-	ExistingQueuesOnly bool
-	// OmitResults makes [admin.Admin.FindMessage] return a result only together with the payload. A
-	// caller that would not use the result sets it, because the audit log records each one returned.
-	OmitResults bool
-	// UnlimitedFollowUps exempts the caller's follow-up messages from max_messages and from the
-	// principal's limits. The relay's routers set it.
-	UnlimitedFollowUps bool
-	// KeepsRejected lets the caller enqueue idempotency keys that start with [api.RejectedKey]. The relay
-	// sets it.
-	KeepsRejected bool
-	// UncountedClaims exempts Claim from Config.MaxWaiters. The caller must limit its calls itself.
-	UncountedClaims bool
+	// OnBehalfOf, if set, is the principal whose quota the caller's messages use. A schedule sets it
+	// to its owner.
+	OnBehalfOf *auth.Principal
 
 	action Action // the operation in progress; set by Control.Begin
-	// OnlyQueueID, if set, makes an enqueue fail instead of reaching a later queue with the same name (SC8).
-	OnlyQueueID int64
-	// OnBehalfOf, if set, is the principal whose quota a schedule's message uses.
-	OnBehalfOf *auth.Principal
 }
 
 // Validate rejects a FairnessKey that is not comparable. The broker would otherwise panic on using

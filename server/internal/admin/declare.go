@@ -55,12 +55,11 @@ func (a *Admin) DeclareQueue(ctx context.Context, c access.Caller, d Declaration
 	if _, err := d.validSettings(unbounded); err != nil {
 		return res, err
 	}
-	mayApply := a.cfg.CreateQueues && !c.ExistingQueuesOnly
 	q, err := a.catalog.For(c).Direct(ctx, d.Name, func(ctx context.Context, store storage.Queues) (q storage.Queue, err error) {
 		for range updateAttempts {
 			q, err = store.GetQueue(ctx, d.Name)
 			missing := errors.Is(err, storage.ErrQueueNotFound)
-			if !mayApply || !missing && (err != nil || !a.unconfigured(q)) {
+			if !a.cfg.CreateQueues || !missing && (err != nil || !a.unconfigured(q)) {
 				return q, err
 			}
 			s, invalid := d.validSettings(a.cfg.QueueDefaults)

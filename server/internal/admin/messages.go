@@ -13,28 +13,37 @@ import (
 // maxPayloadPage is the maximum number of messages that ListMessages returns with payloads.
 const maxPayloadPage = 50
 
-// GetMessage is shorthand for [Admin.FindMessage] with a message id.
-func (a *Admin) GetMessage(ctx context.Context, c access.Caller, queue, messageID string, withPayload bool) (storage.Message, error) {
-	return a.FindMessage(ctx, c, api.Target{Queue: queue, MessageID: messageID}, withPayload)
+// GetRequest selects one message.
+type GetRequest struct {
+	api.Target
+	// IncludePayload returns the payload, and requires the admin role. Without it, an admin still
+	// receives the result and the checkpoint.
+	IncludePayload bool
+	// OmitResult omits those too, unless IncludePayload is set. A caller that would not use them sets
+	// it, because the audit log records each one returned.
+	OmitResult bool
 }
 
-// FindMessage returns a message, including a finished one that has not been deleted yet, or fails
+// GetMessage returns a message, including a finished one that has not been deleted yet, or fails
 // with [api.ReasonMessageNotFound].
-func (a *Admin) FindMessage(ctx context.Context, c access.Caller, t api.Target, withPayload bool) (m storage.Message, err error) {
+func (a *Admin) GetMessage(ctx context.Context, c access.Caller, r GetRequest) (m storage.Message, err error) {
 	defer api.WrapError(ctx, &err)
-	if ctx, err = a.access.Begin(ctx, &c, access.ReadAction(access.ActGetMessage, withPayload)); err != nil {
+	if ctx, err = a.access.Begin(ctx, &c, access.ReadAction(access.ActGetMessage, r.IncludePayload)); err != nil {
 		return m, err
 	}
-	defer func() { a.access.AuditRead(ctx, c, t.Queue, access.HasContent(m), err, "message_id", t.MessageID) }()
-	ref, err := a.broker.Resolve(ctx, c, t)
+	defer func() { a.access.AuditRead(ctx, c, r.Queue, access.HasContent(m), err, "message_id", r.MessageID) }()
+	ref, err := a.broker.Resolve(ctx, c, r.Target)
 	if err != nil {
 		return m, err
 	}
-	t.MessageID = wireid.Message(ref) // for the audit record
+	r.MessageID = wireid.Message(ref) // for the audit record
 	call, cancel := a.db.Statement(ctx)
 	defer cancel()
-	m, err = a.db.GetMessage(call, ref, withPayload)
-	a.access.Redact(c, t.Queue, &m)
+	m, err = a.db.GetMessage(call, ref, r.IncludePayload)
+	a.access.Redact(c, r.Queue, &m)
+	if r.OmitResult && !r.IncludePayload {
+		api.OmitContent(&m)
+	}
 	return m, err
 }
 

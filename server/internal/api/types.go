@@ -58,3 +58,10 @@ const (
 	// RelayWorkerPrefix starts the worker ids with which the relay claims messages.
 	RelayWorkerPrefix = "queuebox-relay/"
 )
+
+// OmitContent clears the payload, result and checkpoint of m.
+func OmitContent(m *storage.Message) {
+	m.Payload = nil
+	m.Result = nil
+	m.Checkpoint = nil
+}

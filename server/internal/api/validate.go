@@ -49,8 +49,9 @@ const (
 
 // Validator collects the invalid fields of one request or batch item.
 type Validator struct {
-	Violations    []Violation
-	KeepsRejected bool // see Caller.KeepsRejected
+	Violations []Violation
+	// AllowRejectedKey accepts idempotency keys that start with RejectedKey.
+	AllowRejectedKey bool
 }
 
 // Invalid records a violation with ReasonInvalidArgument.
@@ -261,7 +262,7 @@ func (v *Validator) Message(m *storage.NewMessage, maxPayload int64) {
 	v.stringMap("attributes", m.Attributes, MaxAttributeBytes)
 	v.stringMap("metadata", m.Metadata, MaxMetadataBytes)
 	v.Name("idempotency_key", m.IdempotencyKey)
-	if !v.KeepsRejected && strings.HasPrefix(m.IdempotencyKey, RejectedKey) {
+	if !v.AllowRejectedKey && strings.HasPrefix(m.IdempotencyKey, RejectedKey) {
 		v.Invalid("idempotency_key", "must not start with %q, which is reserved", RejectedKey)
 	}
 	v.keys(m.OrderingKey, m.GroupKey)

@@ -127,8 +127,7 @@ func (b *Broker) RevokeClaim(ctx context.Context, c access.Caller, queue, messag
 	// Wake waiting claim requests even if the message is now finished: the revocation may have
 	// unblocked its ordering key or freed a max_in_flight slot.
 	b.Announce(ref.QueueID, began, res.Now)
-	c.OmitResults = true
-	b.access.Redact(c, queue, &res.Message)
+	api.OmitContent(&res.Message)
 	return res.Message, nil
 }
 

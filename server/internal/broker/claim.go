@@ -38,6 +38,8 @@ type ClaimRequest struct {
 	// ClaimID is a UUID that makes the request safe to retry: a retry returns the messages that the
 	// first request claimed, if they are still held. It requires WorkerID.
 	ClaimID string
+	// Uncounted exempts the request from Config.MaxWaiters. The caller must limit its calls itself.
+	Uncounted bool
 }
 
 // EmptyReason explains why a claim returned no messages.
@@ -129,7 +131,7 @@ func (b *Broker) parseClaim(c *access.Caller, r *ClaimRequest, req *dispatch.Req
 	*req = dispatch.Request{
 		Name: r.Queue, LeaseFor: leaseFor("lease_ms", r.Lease), Max: max(1, r.MaxMessages),
 		WorkerID: r.WorkerID, ClaimID: claimID, MaxPayloadBytes: r.MaxBytes, Wait: min(r.Wait, b.cfg.MaxWait),
-		Uncounted: c.UncountedClaims,
+		Uncounted: r.Uncounted,
 	}
 	return nil
 }

@@ -68,6 +68,10 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		b.metrics.Settled(b.queue.Name, storage.ItemKeyReused, storage.OutcomeNone, 1)
 		return false, nil
 	}
+	if b.in[i].ExistingQueuesOnly {
+		item.Err = b.followUpError(i, missing[0], "queue", api.QueueNotFound(s.FollowUps[missing[0]].Queue))
+		return false, nil
+	}
 	if b.rejectedQueueCount > 0 && len(missing) >= b.rejectedQueueCount {
 		item.Err = b.followUpError(i, missing[0], "queue", b.queueRejection)
 		return false, nil
@@ -81,7 +85,7 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		item.Err = b.followUpError(i, k, "queue", e)
 		return false, nil
 	}
-	if err == nil && !b.caller.UnlimitedFollowUps {
+	if err == nil && !b.in[i].UnlimitedFollowUps {
 		if refusal := b.catalog.Reserve(ctx, held, queues, s.FollowUps, b.in[i].Queue); refusal != nil {
 			item.Err = b.noRoom(ctx, i, refusal)
 		}
@@ -92,7 +96,7 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 // admitFollowUps applies the limits of an enqueue to the follow-ups ms of item i (A17). All
 // follow-ups of a request count as one call, like a batch.
 func (b *settleBatch) admitFollowUps(ctx context.Context, i int, ms []storage.NewMessage, queues map[string]storage.Queue, held *catalog.Reservation) error {
-	if b.caller.UnlimitedFollowUps {
+	if b.in[i].UnlimitedFollowUps {
 		return nil
 	}
 	if p := b.caller.Principal; p != nil && !b.rateChecked {

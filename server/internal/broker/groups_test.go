@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
@@ -43,7 +44,7 @@ func TestG4ReferenceFindsAMemberOfTheDefaultGroup(t *testing.T) {
 	_, err = db.ExecContext(t.Context(), `INSERT INTO incoming (queue, payload, idempotency_key) VALUES ('q', x'', 'reference')`)
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
-	m, err := h.FindMessage(t.Context(), access.Caller{}, api.Target{Queue: "q", IdempotencyKey: "reference"}, false)
+	m, err := h.GetMessage(t.Context(), access.Caller{}, admin.GetRequest{Target: api.Target{Queue: "q", IdempotencyKey: "reference"}})
 	require.NoError(t, err)
 	require.True(t, m.Blocked)
 }

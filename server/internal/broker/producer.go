@@ -24,20 +24,39 @@ import (
 // To avoid copying batches, Enqueue updates ms in place: it normalizes the times and overwrites
 // QueueID, DefaultGroup, ContentHash and WireBytes. Concurrent calls must not share a slice.
 func (b *Broker) Enqueue(ctx context.Context, c access.Caller, ms []storage.NewMessage) (storage.EnqueueResult, error) {
-	return b.enqueue(ctx, c, "requests", ms)
+	return b.enqueue(ctx, c, "requests", ms, EnqueueOptions{})
 }
 
 // EnqueueOne is like Enqueue for a single message. Field paths in its errors have no list index.
 func (b *Broker) EnqueueOne(ctx context.Context, c access.Caller, m storage.NewMessage) (storage.EnqueueResult, error) {
-	return b.enqueue(ctx, c, "", []storage.NewMessage{m})
+	return b.enqueue(ctx, c, "", []storage.NewMessage{m}, EnqueueOptions{})
 }
 
-func (b *Broker) enqueue(ctx context.Context, c access.Caller, list string, ms []storage.NewMessage) (res storage.EnqueueResult, err error) {
+// EnqueueOptions adjusts an enqueue that the server makes itself. Clients cannot set these options.
+type EnqueueOptions struct {
+	// ExistingQueuesOnly makes the enqueue fail instead of creating a missing queue.
+	ExistingQueuesOnly bool
+	// OnlyQueueID, if set, makes the enqueue fail instead of reaching a later queue with the same
+	// name (SC8).
+	OnlyQueueID int64
+	// AllowRejectedKey accepts idempotency keys that start with [api.RejectedKey].
+	AllowRejectedKey bool
+}
+
+// EnqueueWith is like Enqueue, or like EnqueueOne if ms has one element, with options.
+func (b *Broker) EnqueueWith(ctx context.Context, c access.Caller, opts EnqueueOptions, ms ...storage.NewMessage) (storage.EnqueueResult, error) {
+	if len(ms) == 1 {
+		return b.enqueue(ctx, c, "", ms, opts)
+	}
+	return b.enqueue(ctx, c, "requests", ms, opts)
+}
+
+func (b *Broker) enqueue(ctx context.Context, c access.Caller, list string, ms []storage.NewMessage, opts EnqueueOptions) (res storage.EnqueueResult, err error) {
 	defer api.WrapError(ctx, &err)
 	if ctx, err = b.access.BeginBatch(ctx, &c, access.ActEnqueue, len(ms)); err != nil {
 		return res, err
 	}
-	v := api.Validator{KeepsRejected: c.KeepsRejected}
+	v := api.Validator{AllowRejectedKey: opts.AllowRejectedKey}
 	v.Messages(list, ms, b.cfg.MaxPayloadBytes)
 	if err := cmp.Or(c.Validate(), v.Err()); err != nil {
 		return res, err
@@ -52,7 +71,7 @@ func (b *Broker) enqueue(ctx context.Context, c access.Caller, list string, ms [
 	ms, spans := b.tracer.StartEnqueue(ctx, ms)
 	defer func() { telemetry.EndEnqueue(ctx, spans, res.Items, err) }()
 	for try := 1; ; try++ {
-		res, err = b.insert(ctx, c, list, ms)
+		res, err = b.insert(ctx, c, list, ms, opts)
 		if !errors.Is(err, storage.ErrQueueNotFound) || try == enqueueAttempts {
 			return res, err
 		}
@@ -65,13 +84,13 @@ func (b *Broker) enqueue(ctx context.Context, c access.Caller, list string, ms [
 const enqueueAttempts = 3
 
 // insert looks up or creates the queues of ms and inserts the messages.
-func (b *Broker) insert(ctx context.Context, c access.Caller, list string, ms []storage.NewMessage) (res storage.EnqueueResult, err error) {
+func (b *Broker) insert(ctx context.Context, c access.Caller, list string, ms []storage.NewMessage, opts EnqueueOptions) (res storage.EnqueueResult, err error) {
 	queues := make(map[string]storage.Queue, 1)
 	missing, err := b.catalog.For(c).FindTargets(ctx, ms, queues)
 	if err != nil {
 		return res, err
 	}
-	if c.OnlyQueueID != 0 && ms[0].QueueID != c.OnlyQueueID {
+	if opts.OnlyQueueID != 0 && ms[0].QueueID != opts.OnlyQueueID {
 		return res, api.QueueNotFound(ms[0].Queue)
 	}
 	// Reserve capacity first, so that no queue is created for a request that fails because an
@@ -85,6 +104,9 @@ func (b *Broker) insert(ctx context.Context, c access.Caller, list string, ms []
 		return res, err
 	}
 	if len(missing) > 0 {
+		if opts.ExistingQueuesOnly {
+			return res, api.QueueNotFound(ms[missing[0]].Queue)
+		}
 		if err := b.createQueues(ctx, c, list, ms, missing, queues); err != nil {
 			return res, err
 		}

@@ -35,6 +35,10 @@ type Settlement struct {
 	Checkpoint storage.Checkpoint
 	// Elsewhere makes a release wake only the waiting claims of other replicas.
 	Elsewhere bool
+	// ExistingQueuesOnly makes the settlement fail instead of creating the queue of a follow-up.
+	ExistingQueuesOnly bool
+	// UnlimitedFollowUps exempts the follow-ups from max_messages and from the principal's limits.
+	UnlimitedFollowUps bool
 }
 
 // Settled is the result of one Settlement.

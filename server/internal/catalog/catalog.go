@@ -275,7 +275,7 @@ func (r resolver) FindTargets(ctx context.Context, ms []storage.NewMessage, foun
 // index of a message whose queue was not created.
 func (r resolver) CreateTargets(ctx context.Context, ms []storage.NewMessage, missing []int, found map[string]storage.Queue, budget *int) (int, error) {
 	cfg := &r.catalog.cfg
-	if !cfg.CreateQueues || r.caller.ExistingQueuesOnly {
+	if !cfg.CreateQueues {
 		return missing[0], api.QueueNotFound(ms[missing[0]].Queue)
 	}
 	for _, i := range missing {

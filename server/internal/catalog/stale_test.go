@@ -64,7 +64,7 @@ func TestI2_StaleCatalog(t *testing.T) {
 		require.NoError(t, res.Items[0].Err)
 	})
 	run("get", func(t *testing.T, ref storage.Ref) {
-		_, err := h.GetMessage(ctx, access.Caller{}, "q", api.RefOf(claimElsewhere(ref)).MessageID, false)
+		_, err := h.GetMessage(ctx, access.Caller{}, admin.GetRequest{Target: api.Target{Queue: "q", MessageID: api.RefOf(claimElsewhere(ref)).MessageID}})
 		require.NoError(t, err)
 	})
 	run("list", func(t *testing.T, ref storage.Ref) { require.Equal(t, ref, h.Snapshot()[0].Ref) })

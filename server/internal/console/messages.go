@@ -102,8 +102,7 @@ func (c *console) searchMessages(r *request) error {
 	if _, err := wireid.ParseMessage(strings.TrimSpace(find)); err == nil {
 		target = api.Target{Queue: r.Queue, MessageID: strings.TrimSpace(find)}
 	}
-	r.caller.OmitResults = true
-	m, err := c.Admin.FindMessage(r.ctx, r.caller, target, false)
+	m, err := c.Admin.GetMessage(r.ctx, r.caller, admin.GetRequest{Target: target, OmitResult: true})
 	if err != nil {
 		return err
 	}
@@ -114,8 +113,11 @@ func (c *console) searchMessages(r *request) error {
 func (c *console) message(r *request) error {
 	id := r.Param("id")
 	withPayload := r.Param("payload") != ""
-	r.caller.OmitResults = true // the page shows the result only together with the payload
-	m, err := c.Admin.GetMessage(r.ctx, r.caller, r.Queue, id, withPayload)
+	m, err := c.Admin.GetMessage(r.ctx, r.caller, admin.GetRequest{
+		Target:         api.Target{Queue: r.Queue, MessageID: id},
+		IncludePayload: withPayload,
+		OmitResult:     true, // the page shows the result only together with the payload
+	})
 	if err != nil {
 		return err
 	}
@@ -199,7 +201,7 @@ func (r *request) Blocker(text string) string {
 // download sends a payload or result as a file. The content type is fixed, because a producer could
 // otherwise serve HTML from the console's origin.
 func (c *console) download(r *request) error {
-	m, err := c.Admin.GetMessage(r.ctx, r.caller, r.Queue, r.Param("id"), true)
+	m, err := c.Admin.GetMessage(r.ctx, r.caller, admin.GetRequest{Target: api.Target{Queue: r.Queue, MessageID: r.Param("id")}, IncludePayload: true})
 	if err != nil {
 		return err
 	}

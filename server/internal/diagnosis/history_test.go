@@ -125,7 +125,7 @@ func TestM8HistoryCountsClientTransactionsAndOperators(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("q", 0)
 		h.Commit("q", 5)
-		require.NoError(t, replicatest.ErrorOf(h.FindMessage(t.Context(), access.Caller{}, api.Target{Queue: "q", IdempotencyKey: "k5"}, false)), "ingests the key's rows")
+		require.NoError(t, replicatest.ErrorOf(h.GetMessage(t.Context(), access.Caller{}, admin.GetRequest{Target: api.Target{Queue: "q", IdempotencyKey: "k5"}})), "ingests the key's rows")
 		growth := func() int64 { return recentTotal(h).Growth() }
 		require.NoError(t, h.Apply(broker.Settlement{Queue: "q", Claim: api.RefOf(h.Take()), Action: storage.ActionDeadLetter, ReasonCode: "bounced"}))
 		require.EqualValues(t, 5, recentTotal(h).Enqueued)

@@ -110,7 +110,7 @@ func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessag
 			return nil, err
 		}
 	}
-	m, err := s.admin.FindMessage(ctx, s.caller(ctx), fromTarget(req), req.GetIncludePayload())
+	m, err := s.admin.GetMessage(ctx, s.caller(ctx), admin.GetRequest{Target: fromTarget(req), IncludePayload: req.GetIncludePayload()})
 	if err != nil {
 		return nil, err
 	}

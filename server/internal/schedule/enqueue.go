@@ -11,6 +11,7 @@ import (
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/server/internal/telemetry"
 	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
@@ -212,11 +213,11 @@ func (s *Scheduler) enqueueTick(ctx context.Context, d *Definition, file *FileSc
 func (s *Scheduler) enqueueScheduled(ctx context.Context, payer *auth.Principal, d *Definition, file *FileSchedule, m storage.NewMessage) (res storage.EnqueueResult, err error) {
 	if file == nil {
 		id := scheduleQueueID(d.ID)
-		return s.broker.EnqueueOne(ctx, access.Caller{Principal: s.caller.Principal, FairnessKey: id, OnlyQueueID: id, OnBehalfOf: payer}, m)
+		return s.broker.EnqueueWith(ctx, access.Caller{Principal: s.caller.Principal, FairnessKey: id, OnBehalfOf: payer}, broker.EnqueueOptions{OnlyQueueID: id}, m)
 	}
 	err = file.Enqueue(ctx, m, func(c access.Caller) (err error) {
 		c.OnBehalfOf = payer
-		res, err = s.broker.EnqueueOne(ctx, c, m)
+		res, err = s.broker.EnqueueWith(ctx, c, broker.EnqueueOptions{ExistingQueuesOnly: true}, m)
 		return err
 	})
 	return res, err

@@ -365,7 +365,7 @@ func (s *Scheduler) admit(ctx context.Context, c access.Caller, f *foundSchedule
 			api.Errorf(api.ReasonScheduleLimit, "principal %q has reached the limit of %d stored schedules; delete one", name, limit).With("limit", "schedules"))
 	}
 	if f.queue.ID == 0 {
-		if !s.cfg.CreateQueues || c.ExistingQueuesOnly {
+		if !s.cfg.CreateQueues {
 			return api.QueueNotFound(spec.Queue)
 		}
 		if err := checkScheduleRetention(spec, &s.cfg.QueueDefaults); err != nil {
