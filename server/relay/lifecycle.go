@@ -49,11 +49,10 @@ func (l *lineage) takeTurn(intake func()) {
 }
 
 // keepUnchanged replaces each stage in next with the running one that has the same configuration.
-// A schedule that waits for the database clock starts afresh, which is how an operator ends the wait.
 func keepUnchanged[T runner](next, running []T) {
 	for i := range next {
 		for _, old := range running {
-			if s := old.base(); s.fingerprint == next[i].base().fingerprint && (s.file == nil || !s.file.WaitsForClock()) {
+			if old.base().fingerprint == next[i].base().fingerprint {
 				next[i] = old
 			}
 		}

@@ -271,8 +271,8 @@ func (s *stage) check(ctx context.Context) {
 	case problem == nil && previous != nil:
 		s.log.InfoContext(ctx, "relay stage enabled")
 	}
-	if s.file != nil {
-		s.file.SetError(s.disabledError())
+	if s.definition != nil {
+		s.relay.scheduler.SetDisabled(s.definition, s.disabledError())
 	}
 }
 
@@ -303,14 +303,22 @@ func (s *stage) withQueues(ctx context.Context, ms []storage.NewMessage, call fu
 	prepared := map[string]bool{}
 	for i := range ms {
 		if name := ms[i].Queue; !prepared[name] {
-			if _, err := s.prepareQueue(ctx, name); err != nil {
-				s.failed(ctx, "cannot re-create a deleted queue", err)
+			if !s.recreateQueue(ctx, name) {
 				return missing
 			}
 			prepared[name] = true
 		}
 	}
 	return call(c)
+}
+
+// recreateQueue creates a deleted queue with the configured settings, and reports whether it exists.
+func (s *stage) recreateQueue(ctx context.Context, name string) bool {
+	_, err := s.prepareQueue(ctx, name)
+	if err != nil {
+		s.failed(ctx, "cannot re-create a deleted queue", err)
+	}
+	return err == nil
 }
 
 // newSettings returns the settings with which to create the queue. The broker applies the server's

@@ -19,6 +19,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -125,11 +126,7 @@ func (r *Relay) attach(c *Config) {
 			s.initMetrics()
 		}
 	}
-	files := make([]*schedule.FileSchedule, len(c.schedules))
-	for i, s := range c.schedules {
-		files[i] = s.file
-	}
-	r.scheduler.SetFileSchedules(files)
+	r.setSchedules(c)
 	needs := map[string]catalog.RetentionNeed{}
 	for name, plan := range c.queues {
 		needs[name] = plan.retention
@@ -169,7 +166,8 @@ func (r *Relay) Reload(ctx context.Context, c *Config) error {
 	keepUnchanged(c.sources, old.sources)
 	keepUnchanged(c.routers, old.routers)
 	keepUnchanged(c.destinations, old.destinations)
-	keepUnchanged(c.schedules, old.schedules)
+	// A schedule that waits for the database clock starts afresh, which is how an operator ends the wait.
+	keepUnchanged(c.schedules, slices.DeleteFunc(slices.Clone(old.schedules), (*scheduleStage).waitsForClock))
 	r.attach(c)
 	r.apply(ctx, c)
 	return nil
@@ -245,7 +243,7 @@ type stage struct {
 	// otherQueues lists the queues besides queue to which the stage enqueues.
 	otherQueues []string
 	retention   catalog.RetentionNeed
-	file        *schedule.FileSchedule // set only for a schedule
+	definition  *schedule.Definition // set only for a schedule
 
 	// The following fields are set by attach.
 	relay  *Relay

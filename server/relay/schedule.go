@@ -5,20 +5,8 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
-	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/schedule"
-	"github.com/queuebox/queuebox/storage"
 )
-
-// Values of the "status" metric label, which tells what happened to a scheduled message.
-const (
-	tickEnqueued  = "enqueued"
-	tickDuplicate = "duplicate"
-	tickSkipped   = "skipped"
-	tickMissed    = "missed"
-)
-
-func tickStatuses() []string { return []string{tickEnqueued, tickDuplicate, tickSkipped, tickMissed} }
 
 type scheduleSpec struct {
 	Queue       queueSpec         `yaml:",inline"`
@@ -33,8 +21,8 @@ type scheduleSpec struct {
 	Overlap     string            `yaml:"overlap"`
 }
 
-// scheduleStage is the stage of a schedule from the configuration file. The broker enqueues its ticks,
-// and the stage adds its queue settings, metrics and status.
+// scheduleStage is the stage of a schedule from the configuration file. The scheduler enqueues its
+// ticks. The stage prepares its queue, starts and stops it, and shows its status.
 type scheduleStage struct {
 	stage
 }
@@ -48,7 +36,7 @@ func parseSchedule(c *Config, s *Section) (*scheduleStage, error) {
 		Queue: o.Queue.Queue, Name: s.Name, Cron: o.Cron, TimeZone: o.TimeZone, Every: o.Every, CatchUp: o.CatchUp,
 		Missed: o.Missed, Overlap: o.Overlap, Payload: []byte(o.Payload), ContentType: o.ContentType, Attributes: o.Attributes,
 	}
-	file, problem := schedule.NewFileSchedule(spec)
+	definition, problem := schedule.ReadOnly(spec)
 	if problem != nil {
 		return nil, s.Errorf(problem.Option, "%s", problem.Text)
 	}
@@ -59,39 +47,57 @@ func parseSchedule(c *Config, s *Section) (*scheduleStage, error) {
 	need := plan.deduplicate(s, "catch-up plus "+duration.Format(schedule.KeyMargin), spec.CatchUp+schedule.KeyMargin)
 	plan.samples = append(plan.samples, sampleMessage{s.path, spec.Message(time.Unix(0, 0))})
 
-	sc := &scheduleStage{stage: stage{
-		kind:      KindSchedule,
-		name:      s.Name,
-		queue:     spec.Queue,
-		retention: need,
-		file:      file,
-	}}
-	file.Count = sc.count
-	file.Failed = sc.failed
-	file.Enqueue = func(ctx context.Context, m storage.NewMessage, call func(access.Caller) error) error {
-		return sc.withQueues(ctx, []storage.NewMessage{m}, call)
+	return &scheduleStage{stage: stage{
+		kind:       KindSchedule,
+		name:       s.Name,
+		queue:      spec.Queue,
+		retention:  need,
+		definition: definition,
+	}}, nil
+}
+
+// setSchedules gives the scheduler the schedules of c.
+func (r *Relay) setSchedules(c *Config) {
+	file := schedule.File{Ticks: r.metrics.scheduleTicks, RecreateQueue: r.recreateScheduleQueue}
+	for _, s := range c.schedules {
+		file.Schedules = append(file.Schedules, s.definition)
 	}
-	return sc, nil
+	r.scheduler.SetFile(file)
+}
+
+// recreateScheduleQueue implements schedule.File.RecreateQueue.
+func (r *Relay) recreateScheduleQueue(ctx context.Context, d *schedule.Definition) bool {
+	for _, s := range r.config.Load().schedules {
+		if s.name == d.Name && s.queue == d.Queue {
+			return s.recreateQueue(ctx, s.queue)
+		}
+	}
+	return false // a reload has removed the schedule
 }
 
 func (s *scheduleStage) initMetrics() {
-	for _, status := range tickStatuses() {
+	for _, status := range schedule.TickStatuses() {
 		s.relay.metrics.scheduleTicks.WithLabelValues(s.name, status)
 	}
 }
 
-func (s *scheduleStage) count(ctx context.Context, status string, n int) {
-	s.relay.metrics.scheduleTicks.WithLabelValues(s.name, status).Add(float64(n))
-	if status == tickMissed {
-		s.log.WarnContext(ctx, "this replica missed ticks of a schedule", "count", n)
+func (s *scheduleStage) describe(st *StageStatus) {
+	status := s.relay.scheduler.FileStatus(s.definition)
+	st.Schedule = status.Timing
+	st.NextRun = status.NextRun
+	st.Counts = s.relay.metrics.counts(s.relay.metrics.scheduleTicks, s.name, schedule.TickStatuses())
+	f := status.LastFailure
+	age := s.relay.now().Sub(f.Time)
+	if f.Err != nil && (st.LastError == "" || age <= st.LastErrorAge) {
+		st.LastError = f.Action + ": " + s.errorText(f.Err)
+		st.LastErrorAge = age
 	}
 }
 
-func (s *scheduleStage) describe(st *StageStatus) {
-	status := s.file.Status()
-	st.Schedule = status.Timing
-	st.NextRun = status.NextRun
-	st.Counts = s.relay.metrics.counts(s.relay.metrics.scheduleTicks, s.name, tickStatuses())
+func (s *scheduleStage) waitsForClock() bool {
+	return s.relay.scheduler.FileStatus(s.definition).WaitsForClock
 }
 
-func (s *scheduleStage) run(p phases) { s.file.Run(p.intake, p.work) }
+func (s *scheduleStage) run(p phases) {
+	s.relay.scheduler.RunFromFile(p.intake, p.work, s.definition)
+}

@@ -2,10 +2,12 @@ package relay
 
 import (
 	"database/sql/driver"
+	"fmt"
 	"log/slog"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -20,6 +22,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
+	"github.com/queuebox/queuebox/server/internal/schedule"
 	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
@@ -69,9 +72,14 @@ func (c *scheduleCluster) tryStart(settings string) (*Relay, error) {
 	if err != nil {
 		return nil, err
 	}
-	r, err := New(config, replicatest.Attach(c.t, c.store).Replica, Options{
+	// The replica's other background work does not run, so that tests can count queries.
+	parts := replicatest.Attach(c.t, c.store).Replica
+	var wg sync.WaitGroup
+	wg.Go(func() { parts.Scheduler.Run(c.t.Context()) })
+	c.t.Cleanup(wg.Wait)
+	r, err := New(config, parts, Options{
 		Logger: slog.New(slog.DiscardHandler), Registry: prometheus.NewRegistry(),
-		QueueDefaults: options.Default().QueueDefaults, StopTimeout: time.Second,
+		QueueDefaults: options.Default().QueueDefaults, MaxPayloadBytes: options.Default().MaxPayloadBytes, StopTimeout: time.Second,
 	})
 	require.NoError(c.t, err)
 	c.t.Cleanup(r.Stop)
@@ -133,7 +141,7 @@ func (c *scheduleCluster) status(r *Relay) StageStatus {
 // total adds up the replicas' counts of one status.
 func (c *scheduleCluster) total(status string, replicas ...*Relay) (n int) {
 	for _, r := range replicas {
-		n += int(c.status(r).Counts[slices.Index(tickStatuses(), status)].N)
+		n += int(c.status(r).Counts[slices.Index(schedule.TickStatuses(), status)].N)
 	}
 	return n
 }
@@ -151,7 +159,7 @@ func TestSC1EachTickIsEnqueuedOnce(t *testing.T) {
 		c.requirePending("11:00")
 		c.pass(2 * time.Hour)
 		c.requirePending("11:00 12:00 13:00")
-		require.Equal(t, []int{3, 3, 0}, []int{c.total(tickEnqueued, a, b), c.total(tickDuplicate, a, b), c.total(tickMissed, a, b)})
+		require.Equal(t, []int{3, 3, 0}, []int{c.total("enqueued", a, b), c.total("duplicate", a, b), c.total("missed", a, b)})
 		require.Empty(t, c.status(a).LastError+c.status(b).LastError)
 
 		m := c.messages()[0]
@@ -224,7 +232,7 @@ func TestSC3MissedTicks(t *testing.T) {
 					c.pass(31 * time.Minute)
 					c.store.Clear()
 					c.pass(2 * time.Minute)
-					require.Equal(c.t, 2*want.missed, c.total(tickMissed, a, b))
+					require.Equal(c.t, 2*want.missed, c.total("missed", a, b))
 					require.Contains(c.t, c.status(a).LastError, "cannot enqueue a tick")
 				},
 				"restart": func(c *scheduleCluster, a, b *Relay) {
@@ -287,7 +295,7 @@ func TestSC5Overlap(t *testing.T) {
 			require.Equal(t, want.claimable, c.work(), policy)
 			c.pass(time.Minute)
 			c.requirePending(want.after)
-			require.Equal(t, want.skipped, c.total(tickSkipped, a, b), policy)
+			require.Equal(t, want.skipped, c.total("skipped", a, b), policy)
 		})
 	}
 }
@@ -330,4 +338,75 @@ func TestRL1ScheduleReplacesItsDeletedQueue(t *testing.T) {
 			require.EqualValues(t, 3, c.messages()[0].MaxAttempts)
 		})
 	}
+}
+
+func (c *scheduleCluster) reload(r *Relay, config string) {
+	parsed, err := Parse([]byte(config), ParseOptions{})
+	require.NoError(c.t, err)
+	require.NoError(c.t, r.Reload(c.t.Context(), parsed))
+	synctest.Wait()
+}
+
+func TestRL7ReloadKeepsReplacesAndStopsASchedule(t *testing.T) {
+	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
+		r := c.start("every: 10m")
+		c.forget()
+		c.reload(r, "schedules: {s: {every: 10m}, other: {every: 1h}}")
+		c.pass(10 * time.Minute)
+		c.requirePending("10:10")
+
+		c.reload(r, "schedules: {s: {every: 15m, catch-up: 1m}}")
+		c.pass(10 * time.Minute)
+		c.requirePending("10:10 10:15")
+		require.Equal(t, 3, c.total("enqueued", r))
+
+		c.reload(r, "{}")
+		c.pass(time.Hour)
+		c.requirePending("10:10 10:15")
+	})
+}
+
+func TestSC2ReloadRestartsAScheduleThatWaitsForTheClock(t *testing.T) {
+	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
+		r := c.start("every: 10m")
+		clockShift.Add(int64(-time.Hour))
+		c.pass(10 * time.Minute)
+		require.Contains(t, c.status(r).LastError, "waiting for the database clock")
+		c.requirePending("10:00")
+		c.reload(r, "schedules: {s: {every: 10m}}")
+		require.Empty(t, c.status(r).LastError)
+		c.requirePending("10:00 09:10")
+	})
+}
+
+func TestStopWaitsForATickAndEndsTheSchedule(t *testing.T) {
+	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
+		c.store.Inject(faults.Enqueue, faults.Fault{Times: 1, Delay: 500 * time.Millisecond})
+		r := c.start("every: 1m")
+		require.Zero(t, c.total("enqueued", r))
+		r.Stop()
+		require.Equal(t, 1, c.total("enqueued", r))
+		c.pass(5 * time.Minute)
+		c.requirePending("10:00")
+	})
+}
+
+func TestSC9StoredSchedulesDoNotDelayAFileSchedule(t *testing.T) {
+	withScheduleCluster(t, "2026-06-01T10:00:01Z", func(t *testing.T, c *scheduleCluster) {
+		r := c.start("every: 1m, catch-up: 1m")
+		c.forget()
+		// These are due a second before the file's schedule, and exceed the limit of their queue.
+		due := time.Date(2026, 6, 1, 10, 0, 59, 0, time.UTC)
+		for i := range 70 {
+			spec := schedule.Spec{Queue: "s", Name: fmt.Sprint(i), Every: time.Duration(due.Unix()) * time.Second}
+			_, err := r.scheduler.PutSchedule(t.Context(), access.Caller{}, spec)
+			require.NoError(t, err)
+		}
+		c.store.Inject(faults.GetRecords, faults.Fault{Hang: true})
+		before := c.store.Calls(faults.GetRecords)
+		c.pass(58 * time.Second)
+		require.Greater(t, c.store.Calls(faults.GetRecords), before)
+		c.pass(time.Second)
+		c.requirePending("10:01")
+	})
 }

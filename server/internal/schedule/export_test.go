@@ -4,7 +4,11 @@ const (
 	ScheduleKind = scheduleKind
 )
 
-// Loaded returns the number of schedules that the runner knows, and of those that are failing.
-func (s *Scheduler) Loaded() (all, failing int) { return s.runner.Len() }
+// Loaded returns the number of stored schedules that the runner knows, and of those that are failing.
+func (s *Scheduler) Loaded() (all, failing int) { return s.runner.countStored() }
 
-func (s *Scheduler) TrackAttempt(d *Definition, err error) { s.trackAttempt(d, err) }
+// TrackAttempt reports an attempt of the stored schedule with the given id.
+func (s *Scheduler) TrackAttempt(id string, d Definition, err error) {
+	d.id = id
+	s.trackAttempt(&d, err)
+}

@@ -243,9 +243,9 @@ func TestSC6InvalidSchedulesStoreNothing(t *testing.T) {
 func TestSC6ListsFileAndStoredSchedules(t *testing.T) {
 	h := replicatest.New(t)
 	spec := schedule.Spec{Queue: "mine", Name: "file", Cron: "@yearly", CatchUp: time.Minute, Missed: "all", Overlap: "allow", Payload: []byte("secret")}
-	file, problem := schedule.NewFileSchedule(spec)
+	file, problem := schedule.ReadOnly(spec)
 	require.Nil(t, problem)
-	h.SetFileSchedules([]*schedule.FileSchedule{file})
+	h.SetFile(schedule.File{Schedules: []*schedule.Definition{file}})
 	_, err := h.PutSchedule(t.Context(), access.Caller{}, spec)
 	_ = replicatest.RequireReason(t, err, api.ReasonScheduleReadOnly)
 	for _, id := range []string{"mine/b", "other/a", "mine/a"} {

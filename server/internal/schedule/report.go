@@ -16,14 +16,45 @@ const (
 	failingFor = 75 * time.Second
 	// missedFor is how long a lost tick is reported.
 	missedFor = 15 * time.Minute
+	// failureLogInterval is the minimum time between two log lines about the failures of one of the
+	// file's schedules, or of all stored schedules.
+	failureLogInterval = 10 * time.Second
 )
+
+// countTicks adds n ticks to the metrics. Only the file's schedules have series of their own, because
+// the number of stored ones is unbounded.
+func (s *Scheduler) countTicks(ctx context.Context, d *Definition, status string, n int) {
+	if !d.readOnly {
+		s.storedTicks.WithLabelValues(status).Add(float64(n))
+		return
+	}
+	s.file.Load().Ticks.WithLabelValues(d.Name, status).Add(float64(n))
+	if status == tickMissed {
+		s.log.WarnContext(ctx, "this replica missed ticks of a schedule", "schedule", d.Name, "count", n)
+	}
+}
+
+// reportFailure records e.err in the schedule's status, the log and the faults. The caller must hold
+// the runner's mutex.
+func (s *Scheduler) reportFailure(ctx context.Context, e *entry, action string) {
+	d := &e.def
+	limit := &s.storedFailureLog
+	if d.readOnly {
+		e.file.failure = Failure{Action: action, Err: e.err, Time: s.now()}
+		limit = &e.file.failureLog
+	}
+	limit.Do(func() {
+		s.log.WarnContext(ctx, "a schedule is failing", "queue", d.Queue, "schedule", d.Name, "action", action, "error", e.err)
+	})
+	s.trackAttempt(d, e.err)
+}
 
 // scheduleFault returns a fault without its description. A file's schedule has the subject of its
 // relay stage.
 func scheduleFault(d *Definition) fault.Fault {
 	f := fault.Fault{Cause: api.CauseScheduleMissed, Queue: d.Queue, Owner: d.Owner.Name, Subject: "schedule " + d.Name}
-	if d.Version != 0 {
-		f.Subject = "stored " + d.ID
+	if !d.readOnly {
+		f.Subject = "stored " + d.id
 	}
 	f.Command = api.QueueCommand("schedules list", d.Queue)
 	return f
@@ -46,10 +77,10 @@ func (s *Scheduler) trackAttempt(d *Definition, err error) {
 func (s *Scheduler) checkDropped(ctx context.Context, d *Definition, tick time.Time, beforeStart bool) {
 	ctx, cancel := s.db.Statement(ctx)
 	defer cancel()
-	if beforeStart && d.Version == 0 {
+	if beforeStart && d.readOnly {
 		// Nothing else records since when a file has had the schedule.
-		mark, err := s.db.SwapMark(ctx, "schedule "+d.Name, d.Queue+" "+d.Timing())
-		if err != nil || string(mark.Body) != d.Queue+" "+d.Timing() || tick.Before(mark.WriteTime) {
+		mark, err := s.db.SwapMark(ctx, "schedule "+d.Name, d.Queue+" "+d.timing)
+		if err != nil || string(mark.Body) != d.Queue+" "+d.timing || tick.Before(mark.WriteTime) {
 			return
 		}
 	}
@@ -72,4 +103,12 @@ func (s *Scheduler) checkDropped(ctx context.Context, d *Definition, tick time.T
 			d.Name, tick.UTC().Format(time.RFC3339))
 		s.faults.Raise(f)
 	}
+}
+
+// scheduleError returns the text of a schedule's failure that its queue's observers may see.
+func scheduleError(err error) string {
+	if errors.Is(err, errClock) {
+		return err.Error()
+	}
+	return api.AsError(err).Message
 }

@@ -22,9 +22,9 @@ func TestM10FloodOfFaultsHidesNoOthers(t *testing.T) {
 			replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 				a.Fill("q", 0)
 				fail := func(owner, queue string, id int) {
-					d := schedule.Definition{ID: fmt.Sprint(id), Version: 1}
+					var d schedule.Definition
 					d.Name, d.Queue, d.Owner.Name = strings.Repeat("s", 200), queue, owner
-					b.TrackAttempt(&d, storage.ErrUnavailable)
+					b.TrackAttempt(fmt.Sprint(id), d, storage.ErrUnavailable)
 				}
 				for range 2 {
 					for i := range 1100 {

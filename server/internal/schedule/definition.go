@@ -1,6 +1,3 @@
-// Package schedule computes the times, called ticks, at which schedules enqueue messages, and runs
-// the schedules. There is no leader: every replica enqueues every tick, and the tick's idempotency
-// key ensures that only the first enqueue adds a message (SC1).
 package schedule
 
 import (
@@ -25,7 +22,7 @@ const (
 	KeyMargin = 30 * time.Minute
 )
 
-// Spec defines a schedule. Its JSON form is stored in the database.
+// Spec holds the options of a schedule.
 type Spec struct {
 	Queue string `json:"queue"`
 	Name  string `json:"name"`
@@ -66,7 +63,7 @@ func (s *Spec) Message(tick time.Time) storage.NewMessage {
 	return m
 }
 
-// Definition is one version of a schedule.
+// Definition is one version of a schedule. Its JSON form is the record of a stored schedule.
 type Definition struct {
 	Spec
 	Paused bool `json:"paused,omitempty"`
@@ -74,19 +71,22 @@ type Definition struct {
 	Since time.Time `json:"since,omitzero"`
 	// Owner is the principal that last stored the schedule, as it was then. The schedule and its
 	// messages count toward its quotas (A17).
-	Owner Owner `json:"owner,omitzero"`
+	Owner owner `json:"owner,omitzero"`
 
-	// ID identifies the schedule in a Runner, and Version changes whenever the definition does.
-	ID      string `json:"-"`
-	Version int64  `json:"-"`
+	// id orders the schedules in a list. A stored schedule's id is the name of its record, and version
+	// is the version of that record.
+	id      string
+	version int64
+	// readOnly is set if the configuration file defines the schedule. Such a definition never changes.
+	readOnly bool
 
 	timing string
 	zone   *time.Location
-	next   ticks // nil unless Compile has succeeded
+	next   ticks // nil unless compile has succeeded
 }
 
-// Owner holds the parts of a principal that determine its quotas.
-type Owner struct {
+// owner holds the parts of a principal that determine its quotas.
+type owner struct {
 	Name     string       `json:"name"`
 	Grants   []auth.Grant `json:"grants"`
 	Messages int          `json:"messages,omitempty"`
@@ -104,11 +104,11 @@ func problem(option, format string, args ...any) *Problem {
 	return &Problem{option, fmt.Sprintf(format, args...)}
 }
 
-// Zones lets schedules share time zones, which take kilobytes each. The zero value is ready to use.
-type Zones struct{ loaded sync.Map }
+// zoneCache lets schedules share time zones, which take kilobytes each. Its zero value is empty.
+type zoneCache struct{ loaded sync.Map }
 
 // load returns nil for an unknown zone, and for the host's own, which can differ between replicas.
-func (z *Zones) load(name string) *time.Location {
+func (z *zoneCache) load(name string) *time.Location {
 	if zone, ok := z.loaded.Load(name); ok {
 		return zone.(*time.Location)
 	}
@@ -121,8 +121,8 @@ func (z *Zones) load(name string) *time.Location {
 	return zone
 }
 
-// Compile validates d.Spec, except as a message, and prepares d for computing ticks.
-func (d *Definition) Compile(zones *Zones) *Problem {
+// compile validates d.Spec, except as a message, and prepares d for computing ticks.
+func (d *Definition) compile(zones *zoneCache) *Problem {
 	for _, name := range []string{nameAttribute, tickAttribute} {
 		if _, set := d.Attributes[name]; set {
 			return problem("attributes."+name, "is set by the server; use another name")
@@ -158,19 +158,16 @@ func (d *Definition) Compile(zones *Zones) *Problem {
 	return nil
 }
 
-// Timing describes the ticks, such as "0 3 * * * Europe/Berlin" or "every 5m".
-func (d *Definition) Timing() string { return d.timing }
-
-// Next returns the first tick after the given time, in the schedule's zone. It returns the zero time
-// if there is none or Compile has failed.
-func (d *Definition) Next(after time.Time) time.Time {
+// nextRun returns the first tick after the given time, in the schedule's zone. It returns the
+// zero time if there is none or compile has failed.
+func (d *Definition) nextRun(after time.Time) time.Time {
 	if d.next == nil {
 		return time.Time{}
 	}
 	return d.next(after).In(d.zone)
 }
 
-// SameTicks reports whether two compiled definitions enqueue the same ticks, whatever their content.
-func (d *Definition) SameTicks(o *Definition) bool {
+// sameTicks reports whether two compiled definitions enqueue the same ticks, whatever their content.
+func (d *Definition) sameTicks(o *Definition) bool {
 	return d.timing == o.timing && d.Every == o.Every && d.CatchUp == o.CatchUp && d.Missed == o.Missed && d.Overlap == o.Overlap
 }
