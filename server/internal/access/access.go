@@ -185,6 +185,7 @@ func (ac *Control) Begin(ctx context.Context, c *Caller, a Action) (context.Cont
 		return ctx, ac.Reject(ctx, c, "", err)
 	}
 	u := gate.User{Principal: c.Principal, Action: rules[a].name, Class: rules[a].class}
+	u.HoldsClaims = u.Class == gate.Lease
 	if u.Class == gate.Scan {
 		u.Abandoned = ctx.Done()
 	}

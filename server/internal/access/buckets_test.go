@@ -31,12 +31,12 @@ func TestA10IdlePrincipalsAreForgotten(t *testing.T) {
 	l := &principalLimits{defaults: auth.Limits{Rate: 1, Streams: 1}, now: func() time.Time { return now }, byName: map[string]*usage{}}
 	streaming, throttled := &auth.Principal{Name: "streaming"}, &auth.Principal{Name: "throttled", Limits: auth.Limits{Rate: 1e-6}}
 	require.Nil(t, l.acquire(streaming, StreamSlot))
-	require.Nil(t, l.allow(throttled, callBudget))
+	require.Nil(t, l.allow(throttled, CallBudget))
 	for i := range 5 * minSweepSize {
 		now = now.Add(time.Second)
-		require.Nil(t, l.allow(&auth.Principal{Name: strconv.Itoa(i)}, callBudget))
+		require.Nil(t, l.allow(&auth.Principal{Name: strconv.Itoa(i)}, CallBudget))
 	}
 	require.LessOrEqual(t, len(l.byName), minSweepSize)
 	require.NotNil(t, l.acquire(streaming, StreamSlot))
-	require.NotNil(t, l.allow(throttled, callBudget))
+	require.NotNil(t, l.allow(throttled, CallBudget))
 }

@@ -19,6 +19,6 @@ func (ac *Control) FreezeRateLimits() {
 }
 
 // Tokens returns the number of tokens in one of p's buckets.
-func (ac *Control) Tokens(p *auth.Principal, b budget) int {
+func (ac *Control) Tokens(p *auth.Principal, b Budget) int {
 	return int(ac.limits.bucket(p, b).TokensAt(ac.limits.now()))
 }

@@ -19,32 +19,33 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// budget identifies one of a principal's token buckets. The buckets are separate so that a worker
+// Budget identifies one of a principal's token buckets. The buckets are separate so that a worker
 // that has exhausted its call rate can still renew and settle the messages that it holds.
-type budget int
+type Budget int
 
+// The budgets of a principal.
 const (
 	// These budgets refill at the principal's rate.
-	callBudget budget = iota
+	CallBudget Budget = iota
 	deliveryBudget
 	// These budgets refill at leaseRateFactor times the principal's rate, or at minLeaseRate tokens
 	// per second if that is higher.
-	renewBudget
-	settleBudget
+	RenewBudget
+	SettleBudget
 	streamRequestBudget
 	budgetCount
 
 	leaseRateFactor, minLeaseRate = 10, api.MaxClaimMessages
 )
 
-func budgetOf(a Action) budget {
+func budgetOf(a Action) Budget {
 	switch a {
 	case ActRenew:
-		return renewBudget
+		return RenewBudget
 	case ActSettle:
-		return settleBudget
+		return SettleBudget
 	default:
-		return callBudget
+		return CallBudget
 	}
 }
 
@@ -106,12 +107,12 @@ func (l *principalLimits) usageOf(name string) *usage {
 
 // bucket returns one of p's token buckets, or nil if p has no rate limit. The burst size equals the
 // number of tokens added per second.
-func (l *principalLimits) bucket(p *auth.Principal, b budget) *rate.Limiter {
+func (l *principalLimits) bucket(p *auth.Principal, b Budget) *rate.Limiter {
 	limit := rate.Limit(cmp.Or(p.Limits.Rate, l.defaults.Rate))
 	if limit <= 0 {
 		return nil
 	}
-	if b >= renewBudget {
+	if b >= RenewBudget {
 		limit = max(leaseRateFactor*limit, minLeaseRate)
 	}
 	burst := int(min(math.Ceil(float64(limit)), math.MaxInt32))
@@ -129,7 +130,7 @@ func (l *principalLimits) bucket(p *auth.Principal, b budget) *rate.Limiter {
 
 // allow takes a token from one of p's buckets. If the bucket is empty, it returns an error that
 // says when the next token is due.
-func (l *principalLimits) allow(p *auth.Principal, b budget) *api.Error {
+func (l *principalLimits) allow(p *auth.Principal, b Budget) *api.Error {
 	bucket := l.bucket(p, b)
 	if bucket == nil || bucket.AllowN(l.now(), 1) {
 		return nil
@@ -143,7 +144,7 @@ func (l *principalLimits) allow(p *auth.Principal, b budget) *api.Error {
 
 // wait takes a token from one of p's buckets. If the bucket is empty, it blocks until a token is
 // due or ctx ends. A nil principal has no limit.
-func (l *principalLimits) wait(ctx context.Context, p *auth.Principal, b budget) {
+func (l *principalLimits) wait(ctx context.Context, p *auth.Principal, b Budget) {
 	if p == nil {
 		return
 	}
@@ -202,13 +203,11 @@ func (ac *Control) refuseConnection(ctx context.Context) error {
 	ac.OverShare(ctx, limit)
 	err := api.Errorf(api.ReasonPrincipalLimit, "waited %v for a database connection because the principal's other calls hold its share; "+
 		"nothing changed; retry later, make fewer calls at once or raise --max-conns", ac.gate.Wait).With("limit", limit)
-	switch gate.From(ctx).Action {
-	case rules[ActSettle].name, rules[ActRenew].name, rules[ActWork].name, rules[ActHeartbeat].name:
+	if gate.From(ctx).HoldsClaims {
 		// Workers retry this error even for one item of a batch, and it does not end a stream.
 		return &storage.CauseError{Err: storage.ErrUnavailable, Cause: err.Message}
-	default:
-		return err
 	}
+	return err
 }
 
 // Quotas returns p's limits on queues and messages (A17). The defaults apply only to a tenant, which
@@ -239,7 +238,7 @@ func (ac *Control) OverQuota(ctx context.Context, c *Caller, queue string, err e
 }
 
 // AllowCall counts one call toward p's rate limit, and returns an error if it exceeds the limit.
-func (ac *Control) AllowCall(p *auth.Principal) *api.Error { return ac.limits.allow(p, callBudget) }
+func (ac *Control) AllowCall(p *auth.Principal) *api.Error { return ac.limits.allow(p, CallBudget) }
 
 // ThrottleDelivery blocks until p's rate limit allows another delivery on a stream, or ctx ends.
 func (ac *Control) ThrottleDelivery(ctx context.Context, p *auth.Principal) {

@@ -7,19 +7,12 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 )
 
-// Precheck returns an error if the broker would reject a call of the named RPC whatever its request
-// says: p's credential has ended, p has no grants, or p is over its rate limit. A transport calls
-// it before it sets memory aside for the call. A nil p passes.
-func (ac *Control) Precheck(ctx context.Context, p *auth.Principal, rpc string) error {
+// Precheck returns an error if a call would be rejected whatever its request says: p's credential
+// has ended, p has no grants, or p has used up the budget that the call draws on. A transport calls
+// it before it sets memory aside for the call. rpc is for the audit log. A nil p passes.
+func (ac *Control) Precheck(ctx context.Context, p *auth.Principal, rpc string, kind Budget) error {
 	if p == nil {
 		return nil
-	}
-	kind := callBudget
-	switch rpc {
-	case "Renew", "BatchRenew":
-		kind = renewBudget
-	case "Complete", "Retry", "DeadLetter", "Release", "BatchSettle":
-		kind = settleBudget
 	}
 	err := ac.CheckCredential(ctx, &Caller{Principal: p})
 	if err == nil && len(p.Grants) == 0 {

@@ -139,7 +139,7 @@ func decodeUnary(rpc string, next grpc.MethodHandler, admit admitFunc, shared *s
 			if f.err = refuseCompression(ctx); f.err != nil || !admitted {
 				return nil // the authentication interceptor or the handler below fails the RPC
 			}
-			if f.err = limits.BeginUnary(ctx, func() error { return shared.policy.Precheck(ctx, principalOf(ctx), rpc) }); f.err != nil {
+			if f.err = limits.BeginUnary(ctx, func() error { return shared.policy.Precheck(ctx, principalOf(ctx), rpc, budgetOf(rpc)) }); f.err != nil {
 				return nil // the handler below fails the RPC
 			}
 			defer limits.EndUnary()

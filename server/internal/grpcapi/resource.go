@@ -3,10 +3,13 @@ package grpcapi
 import (
 	"context"
 	"fmt"
+	"path"
 	"time"
 
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/share"
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
@@ -34,7 +37,7 @@ const (
 
 // Policy is the part of [access.Control] that decides who may hold memory and records refusals.
 type Policy interface {
-	Precheck(ctx context.Context, p *auth.Principal, rpc string) error
+	Precheck(ctx context.Context, p *auth.Principal, rpc string, budget access.Budget) error
 	Refused(ctx context.Context, p *auth.Principal, action, limit string)
 }
 
@@ -52,7 +55,7 @@ func NewResource(limit string, capacity int64, policy Policy) *Resource {
 
 // Acquire reserves n units for p's call of the named RPC, waiting up to ten seconds for them.
 func (r *Resource) Acquire(ctx context.Context, p *auth.Principal, rpc string, n int64) (release func(), _ error) {
-	if err := r.policy.Precheck(ctx, p, rpc); err != nil {
+	if err := r.policy.Precheck(ctx, p, rpc, budgetOf(rpc)); err != nil {
 		return nil, err
 	}
 	owner := p.Owner()
@@ -114,4 +117,21 @@ func (s *shares) WaitToRead(ctx context.Context, p *auth.Principal, rpc string) 
 		s.limiter.WaitForReaders(ctx, p.Owner())
 	}
 	return ctx.Err()
+}
+
+// budgetOf returns the rate limit that the named RPC draws on.
+func budgetOf(rpc string) access.Budget {
+	switch rpc {
+	case path.Base(queueboxv1.WorkerService_Renew_FullMethodName),
+		path.Base(queueboxv1.WorkerService_BatchRenew_FullMethodName):
+		return access.RenewBudget
+	case path.Base(queueboxv1.WorkerService_Complete_FullMethodName),
+		path.Base(queueboxv1.WorkerService_Retry_FullMethodName),
+		path.Base(queueboxv1.WorkerService_DeadLetter_FullMethodName),
+		path.Base(queueboxv1.WorkerService_Release_FullMethodName),
+		path.Base(queueboxv1.WorkerService_BatchSettle_FullMethodName):
+		return access.SettleBudget
+	default:
+		return access.CallBudget
+	}
 }

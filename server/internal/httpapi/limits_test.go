@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
@@ -22,7 +23,7 @@ import (
 // refusal.
 type refusals chan string
 
-func (refusals) Precheck(context.Context, *auth.Principal, string) error { return nil }
+func (refusals) Precheck(context.Context, *auth.Principal, string, access.Budget) error { return nil }
 
 func (r refusals) Refused(_ context.Context, p *auth.Principal, _, limit string) {
 	r <- p.Owner() + " " + limit

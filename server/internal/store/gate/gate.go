@@ -32,8 +32,11 @@ const (
 // background job, or a batch that serves many principals.
 type User struct {
 	Principal *auth.Principal
-	Action    string
-	Class     Class
+	// Action names the operation in the audit log.
+	Action string
+	Class  Class
+	// HoldsClaims is set for a worker's renewals, settlements and streams, even after Unreserved.
+	HoldsClaims bool
 	// Abandoned, if not nil, is closed when the caller no longer waits for the result.
 	Abandoned <-chan struct{}
 }
