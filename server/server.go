@@ -309,6 +309,7 @@ func (s *Server) drain(ctx context.Context) {
 	s.inbox.Stop()
 	relayStopped.Wait()
 	s.replica.Broker.Flush(ctx)
+	s.replica.FlushHistory(ctx)
 	logger.InfoContext(ctx, "drained")
 }
 

@@ -72,8 +72,8 @@ type IngestResult struct {
 	// and content match an existing message. Reused counts rows stored as dead letters because
 	// their idempotency key belongs to a message with different content.
 	Inserted, Duplicates, Reused int
-	// InsertedQueues and ReusedQueues hold one queue id for each row counted in Inserted and Reused.
-	InsertedQueues, ReusedQueues []int64
+	// These lists hold one queue id for each row counted in Inserted, Duplicates and Reused.
+	InsertedQueues, DuplicateQueues, ReusedQueues []int64
 	// Refused counts the rows that this call refused. They stay in the incoming table until an
 	// operator retries or discards them, and do not block their ordering keys.
 	Refused int

@@ -274,6 +274,7 @@ func (t *tx) ingest(q *queue, rows []storage.Incoming) (res storage.IngestResult
 			res.ReusedQueues = append(res.ReusedQueues, q.Queue)
 		case len(plan.New) == 0:
 			res.Duplicates++
+			res.DuplicateQueues = append(res.DuplicateQueues, q.Queue)
 		default:
 			m := t.insert(&messages[i])
 			owners[k] = m.owner(q)

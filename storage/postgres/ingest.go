@@ -295,6 +295,11 @@ func dispositions(plan *keyedPlan, messages []storage.NewMessage, res *storage.I
 			res.ReusedQueues = append(res.ReusedQueues, messages[i].QueueID)
 		}
 	}
+	for i, d := range out {
+		if d == dispositionDuplicate {
+			res.DuplicateQueues = append(res.DuplicateQueues, messages[i].QueueID)
+		}
+	}
 	res.Inserted = len(plan.New)
 	res.Duplicates = len(plan.Items) - len(plan.New) - res.Reused
 	return out

@@ -187,7 +187,9 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 		sum.Duplicates += res.Duplicates
 		sum.Reused += res.Reused
 		require.Len(t, res.InsertedQueues, res.Inserted)
+		require.Len(t, res.DuplicateQueues, res.Duplicates)
 		sum.InsertedQueues = append(sum.InsertedQueues, res.InsertedQueues...)
+		sum.DuplicateQueues = append(sum.DuplicateQueues, res.DuplicateQueues...)
 		sum.ReusedQueues = append(sum.ReusedQueues, res.ReusedQueues...)
 		sum.Refused += res.Refused
 		sum.Ready = append(sum.Ready, res.Ready...)

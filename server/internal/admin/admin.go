@@ -14,7 +14,6 @@ import (
 	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/server/internal/telemetry"
-	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -35,22 +34,31 @@ type Config struct {
 // Admin manages queues, and reads and repairs their messages. It always reads a queue's settings
 // from the database, not from the catalog's cache.
 type Admin struct {
-	cfg     Config
-	log     *slog.Logger
-	now     func() time.Time
-	db      *store.DB
-	access  *access.Control
-	catalog *catalog.Catalog
-	broker  *broker.Broker
-	metrics *telemetry.Metrics
-	history *history.Recorder
+	cfg      Config
+	log      *slog.Logger
+	now      func() time.Time
+	db       *store.DB
+	access   *access.Control
+	catalog  *catalog.Catalog
+	broker   *broker.Broker
+	recorder *telemetry.Recorder
 	// wakeIngest wakes the job that ingests the messages of client transactions.
 	wakeIngest func()
 }
 
 // New returns an Admin.
-func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *broker.Broker, m *telemetry.Metrics, h *history.Recorder) *Admin {
-	return &Admin{cfg: cfg, log: cfg.Logger, now: cfg.Now, db: db, access: ac, catalog: cat, broker: b, metrics: m, history: h, wakeIngest: b.Jobs.WakeClientTx}
+func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *broker.Broker, rec *telemetry.Recorder) *Admin {
+	return &Admin{
+		cfg:        cfg,
+		log:        cfg.Logger,
+		now:        cfg.Now,
+		db:         db,
+		access:     ac,
+		catalog:    cat,
+		broker:     b,
+		recorder:   rec,
+		wakeIngest: b.Jobs.WakeClientTx,
+	}
 }
 
 // Info describes a broker and its configurable limits.

@@ -9,12 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/catalog"
-	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -97,8 +94,7 @@ func (a *Admin) Redrive(ctx context.Context, c access.Caller, r RedriveRequest) 
 	}
 
 	var step time.Duration
-	job.counter = a.metrics.Queue(r.Queue).Redriven
-	job.backlogChange = 1
+	job.record = a.recorder.Queue(job.queue.ID, r.Queue).Redriven
 	job.page = func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (page storage.BatchResult, err error) {
 		if !dryRun {
 			var held catalog.Reservation
@@ -165,10 +161,9 @@ func (a *Admin) Purge(ctx context.Context, c access.Caller, r BulkRequest) (res 
 	if err != nil || job.noMatch {
 		return res, err
 	}
-	job.counter = a.metrics.Queue(r.Queue).Purged
-	if len(r.Filter.States) == 0 || slices.Contains(r.Filter.States, storage.StatePending) {
-		job.backlogChange = -1
-	}
+	unfinished := len(r.Filter.States) == 0 || slices.Contains(r.Filter.States, storage.StatePending)
+	events := a.recorder.Queue(job.queue.ID, r.Queue)
+	job.record = func(n int64) { events.Purged(n, unfinished) }
 	job.page = func(ctx context.Context, after int64, limit int, _ int64, dryRun bool) (storage.BatchResult, error) {
 		return a.db.Purge(ctx, storage.PurgeParams{Filter: job.filter, After: after, Limit: limit, DryRun: dryRun})
 	}
@@ -265,10 +260,9 @@ type bulkJob struct {
 	// page processes up to limit messages in one storage call. The after argument is the cursor
 	// that the previous call returned, or 0. The done argument is the number of messages that
 	// earlier calls processed.
-	page    func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error)
-	counter prometheus.Counter // counts changed messages; may be nil
-	// backlogChange estimates how one changed message alters the number of unfinished messages.
-	backlogChange int64
+	page func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error)
+	// record, if set, receives the number of messages that a page changed.
+	record func(n int64)
 
 	deadline    time.Time
 	slowestPage time.Duration
@@ -356,11 +350,8 @@ func (j *bulkJob) runPage(ctx context.Context, after int64, limit int, done int6
 		return res, err
 	}
 	j.db.Clock.Observe(res.Now, j.now())
-	if !dryRun && j.counter != nil {
-		j.counter.Add(float64(res.Count))
-	}
-	if change := j.backlogChange * int64(res.Count); !dryRun && change != 0 {
-		j.history.Add(j.queue.ID, history.Point{Adjusted: change})
+	if j.record != nil && !dryRun && res.Count > 0 {
+		j.record(int64(res.Count))
 	}
 	if res.Ready {
 		j.broker.Announce(j.filter.QueueID, began, res.Now)

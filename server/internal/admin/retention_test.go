@@ -21,7 +21,7 @@ func TestA18RetentionThatBreaksAScheduleOrSourceIsRefused(t *testing.T) {
 		return replicatest.ErrorOf(h.UpdateQueue(ctx, access.Caller{}, spec, []string{field}))
 	}
 	h.StoreSchedule(schedule.Spec{Queue: "q", Name: "s", Cron: "@yearly"})
-	h.Catalog.RequireRetention(map[string]catalog.RetentionNeed{"in": {2 * time.Hour, "sources.in.dedup-window"}})
+	h.Catalog.RequireRetention(map[string]catalog.RetentionNeed{"in": {Period: 2 * time.Hour, Source: "sources.in.dedup-window"}})
 	_ = replicatest.RequireReason(t, replicatest.ErrorOf(h.CreateQueue(ctx, access.Caller{}, api.QueueSpec{Name: "in"})), api.ReasonInvalidArgument)
 	require.NoError(t, h.Send(access.Caller{}, "in", 1))
 	in, err := h.GetQueue(ctx, access.Caller{}, "in")

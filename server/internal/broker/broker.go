@@ -26,7 +26,6 @@ import (
 	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/server/internal/telemetry"
-	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -52,15 +51,15 @@ type Broker struct {
 	// Workers tracks the workers of this replica, and exchanges the list with the other replicas.
 	Workers *presence.Exchange
 
-	cfg     Config
-	log     *slog.Logger
-	now     func() time.Time
-	db      *store.DB
-	access  *access.Control
-	catalog *catalog.Catalog
-	metrics *telemetry.Metrics
-	history *history.Recorder
-	tracer  *telemetry.Tracer
+	cfg      Config
+	log      *slog.Logger
+	now      func() time.Time
+	db       *store.DB
+	access   *access.Control
+	catalog  *catalog.Catalog
+	metrics  *telemetry.Metrics
+	recorder *telemetry.Recorder
+	tracer   *telemetry.Tracer
 
 	batcher  *batch.Batcher
 	dispatch *dispatch.Dispatcher
@@ -80,7 +79,7 @@ type Broker struct {
 }
 
 // New returns a Broker without querying the database. The caller must call [Broker.Run].
-func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, m *telemetry.Metrics, h *history.Recorder, t *telemetry.Tracer) *Broker {
+func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, m *telemetry.Metrics, rec *telemetry.Recorder, t *telemetry.Tracer) *Broker {
 	b := &Broker{
 		Workers:           presence.NewExchange(db, cfg.Replica, cfg.Now),
 		cfg:               cfg,
@@ -90,7 +89,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, m *
 		access:            ac,
 		catalog:           cat,
 		metrics:           m,
-		history:           h,
+		recorder:          rec,
 		tracer:            t,
 		blocked:           store.NewCache(cfg.Now, blockedTTL, blockedTimeout, db.Blocked),
 		memory:            newStreamMemory(cfg.MaxStreamBytes, m.StreamBytes),
@@ -118,8 +117,8 @@ func (b *Broker) newDispatcher() *dispatch.Dispatcher {
 		Leases:           b.leases,
 		OnClaimsChanged:  b.leases.Changed,
 		OnListening:      b.leases.Listening,
-		OnClaimed:        b.recordClaims,
-		OnRequeued:       b.recordRequeued,
+		OnClaimed:        b.recorder.Claimed,
+		OnRequeued:       b.recorder.Requeued,
 		ClientTx:         func() { b.Jobs.WakeClientTx() },
 		BeforeClaim:      b.cfg.BeforeClaim,
 		Refused:          b.access.OverShare,
@@ -142,7 +141,7 @@ func (b *Broker) newBatcher() *batch.Batcher {
 		Disabled:         !b.cfg.Batching,
 		StatementTimeout: store.StatementTimeout,
 		Precede:          b.ingestPreceding,
-		Enqueued:         b.announceEnqueued,
+		Enqueued:         b.afterEnqueue,
 		Settled: func(res storage.SettleResult, took time.Duration) {
 			b.db.Clock.Observe(res.Now, b.now())
 			for _, id := range res.Ready {
@@ -168,8 +167,8 @@ func (b *Broker) newJobs() *maintenance.Runner {
 		Prune:            b.catalog.Prune,
 		QueueName:        b.catalog.QueueName,
 		ReportWorkers:    b.Workers.Publish,
-		Swept:            b.recordSwept,
-		Finished:         b.recordFinished,
+		Swept:            b.recorder.Swept,
+		Finished:         b.afterClientSettlements,
 		Ingest:           b.ingest,
 		StatementTimeout: store.StatementTimeout,
 		Logger:           b.log,
@@ -230,20 +229,9 @@ func (b *Broker) Draining() bool {
 	}
 }
 
-// historyFlushTimeout limits how long writing the history can delay a shutdown.
-const historyFlushTimeout = 2 * time.Second
-
 // Flush waits until messages that were claimed but never delivered are back in their queues, or
-// until ctx ends. It then takes up to 2 seconds to write the rest of the queues' history, even if
-// ctx has ended. Call it after Drain.
-func (b *Broker) Flush(ctx context.Context) {
-	b.dispatch.Wait(ctx)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), historyFlushTimeout)
-	defer cancel()
-	if err := b.history.Flush(ctx); err != nil {
-		b.log.WarnContext(ctx, "cannot write the latest history of the queues; their charts will lack it", slog.Any("error", err))
-	}
-}
+// until ctx ends. Call it after Drain.
+func (b *Broker) Flush(ctx context.Context) { b.dispatch.Wait(ctx) }
 
 // WaitingFor returns the number of claim requests that wait for a queue on this replica.
 func (b *Broker) WaitingFor(queueID int64) int { return b.dispatch.Waiting(queueID) }

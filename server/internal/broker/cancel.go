@@ -60,18 +60,14 @@ func (b *Broker) Cancel(ctx context.Context, c access.Caller, r api.Target) (res
 		return res, err
 	}
 	b.db.Clock.Observe(res.Now, b.now())
-	label := "finished"
+	b.recorder.Queue(q.ID, q.Name).Cancelled(res.State)
 	switch res.State {
 	case storage.StateCancelled:
-		label = "cancelled"
-		b.recordOutcomes(q.ID, storage.OutcomeCancelled, 1)
 		b.forgetLeases(res.Ref)
 	case storage.StateProcessing, storage.StateSettling:
-		label = "requested"
 		b.claimChanged(res.Ref)
 	default:
 	}
-	b.metrics.Cancels.WithLabelValues(b.metrics.Queue(q.Name).Label, label).Inc()
 	if res.Ready {
 		b.Announce(q.ID, began, res.Now)
 	}
@@ -102,25 +98,14 @@ func (b *Broker) RevokeClaim(ctx context.Context, c access.Caller, queue, messag
 		return m, err
 	}
 	b.db.Clock.Observe(res.Now, b.now())
-	state := api.StateName(res.Message.State)
-	label := b.metrics.Queue(queue).Label
+	b.recorder.Queue(ref.QueueID, queue).Revoked(&res)
 	if !res.Revoked {
-		b.metrics.Revokes.WithLabelValues(label, "not_claimed").Inc()
+		state := api.StateName(res.Message.State)
 		why := "the message is " + state
 		if res.Message.State == storage.StateProcessing {
 			why = "the lease has already expired"
 		}
 		return m, api.Errorf(api.ReasonMessageState, "no claim to revoke: %s; nothing changed", why).With("state", strings.ToUpper(state))
-	}
-	b.metrics.Revokes.WithLabelValues(label, state).Inc()
-	b.metrics.ClaimLost(res.WorkerID)
-	b.metrics.Queue(queue).CountDead(res.Message.DeadReason)
-	switch res.Message.State {
-	case storage.StateDead:
-		b.recordOutcomes(ref.QueueID, storage.OutcomeDead, 1)
-	case storage.StateCancelled:
-		b.recordOutcomes(ref.QueueID, storage.OutcomeCancelled, 1)
-	default:
 	}
 	b.forgetLeases(ref)
 	b.claimChanged(ref)

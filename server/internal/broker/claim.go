@@ -152,7 +152,7 @@ func (b *Broker) finishClaim(ctx context.Context, c *access.Caller, queue string
 		b.dispatch.Unclaim(*got) //nolint:contextcheck // the messages must return to the queue even if ctx has ended
 		return err
 	}
-	b.metrics.Claimed(queue, len(res.Messages))
+	b.recorder.Delivered(queue, len(res.Messages))
 	b.tracer.Delivered(ctx, res.Queue, res.Messages, res.sent)
 	*out = res
 	return nil

@@ -36,6 +36,6 @@ func (b *Broker) HoldStreamMemory(n int64) (release func()) {
 // StreamMemory returns the bytes in use and the number of fairness keys that hold them.
 func (b *Broker) StreamMemory() (used int64, keys int) { return b.memory.usage() }
 
-func (b *Broker) RecordSwept(ctx context.Context, swept []storage.SweptMessage) {
-	b.recordSwept(ctx, swept)
+func (b *Broker) IngestAll(ctx context.Context) error {
+	return b.ingestAll(ctx, storage.IncomingFilter{}, time.Minute)
 }

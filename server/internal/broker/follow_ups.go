@@ -8,7 +8,6 @@ import (
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/catalog"
-	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -55,7 +54,7 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		item.Status = state.Status
 		item.Cause = state.Cause
 		item.Err = api.ItemError(state.Status, state.Cause, state.Outcome)
-		b.metrics.Settled(b.queue.Name, state.Status, state.Outcome, 1)
+		b.recorder.Queue(b.queue.ID, b.queue.Name).Refused(state.Status)
 		return false, nil
 	}
 
@@ -65,7 +64,7 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 	}
 	if k := conflictingKey(s.FollowUps); k >= 0 {
 		item.Err = b.followUpError(i, k, "idempotency_key", api.KeyReused())
-		b.metrics.Settled(b.queue.Name, storage.ItemKeyReused, storage.OutcomeNone, 1)
+		b.recorder.Queue(b.queue.ID, b.queue.Name).Refused(storage.ItemKeyReused)
 		return false, nil
 	}
 	if b.in[i].ExistingQueuesOnly {
@@ -160,12 +159,11 @@ func (b *settleBatch) followUpError(i, k int, field string, e *api.Error) error 
 	return e
 }
 
-func (b *settleBatch) recordFollowUps(ms []storage.NewMessage, duplicates []bool) {
+// afterFollowUps records the follow-ups ms of an applied settlement.
+func (b *settleBatch) afterFollowUps(ctx context.Context, ms []storage.NewMessage, r *storage.Settled) {
+	b.recorder.Enqueued(ms, func(i int) bool { return r.Duplicates[i] })
+	b.tracer.FollowUpsEnqueued(ctx, ms, r)
 	for i := range ms {
-		b.metrics.Enqueued(ms[i].Queue, duplicates[i])
-		if !duplicates[i] {
-			b.history.Add(ms[i].QueueID, history.Point{Enqueued: 1})
-		}
 		if ms[i].Key() != "" {
 			b.catalog.Keyed.Add(ms[i].QueueID)
 		}

@@ -9,7 +9,6 @@ import (
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
-	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -23,11 +22,7 @@ func (b *Broker) ingest(ctx context.Context, rows storage.IncomingFilter) (stora
 	p.NewQueue, p.MaxQueues = b.catalog.CreationPolicy()
 	res, err := b.db.Ingest(ctx, p)
 	// A failed call may have committed part of its work.
-	b.metrics.CountIngested(res)
-	b.recordReusedKeys(ctx, res.ReusedQueues)
-	for _, id := range res.InsertedQueues {
-		b.history.Add(id, history.Point{Enqueued: 1})
-	}
+	b.recorder.Ingested(ctx, &res)
 	for _, q := range res.Created {
 		b.access.Audit(ctx, access.Caller{}.As(access.ActCreateQueue), q.Name, nil, "implicit", true)
 		b.dispatch.WakeName(q.Name)
@@ -105,4 +100,13 @@ func (b *Broker) ingestReference(ctx context.Context, queue, key string) error {
 		return api.Errorf(api.ReasonMessageNotFound, "the message was committed but refused: %s; then run queuebox-server refused retry QUEUE --idempotency-key KEY", rows[0].Refusal)
 	}
 	return err
+}
+
+// afterClientSettlements records the settlements of client transactions, and stops tracking their
+// leases.
+func (b *Broker) afterClientSettlements(ctx context.Context, marks []storage.FinishedMark) {
+	b.recorder.Finished(ctx, marks)
+	for _, m := range marks {
+		b.forgetLeases(m.Ref)
+	}
 }

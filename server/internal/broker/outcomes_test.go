@@ -2,6 +2,7 @@ package broker_test
 
 import (
 	"bytes"
+	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -70,7 +71,7 @@ func TestExpiredLeaseLogIsRateLimited(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) }, func(t *testing.T, h *replicatest.Replica) {
 		expire := func(q storage.Queue, n int) (logged int) {
 			log.Reset()
-			h.RecordSwept(t.Context(), slices.Repeat([]storage.SweptMessage{{Ref: storage.Ref{QueueID: q.ID}, LeaseExpired: true}}, n))
+			h.Recorder.Swept(t.Context(), slices.Repeat([]storage.SweptMessage{{Ref: storage.Ref{QueueID: q.ID}, LeaseExpired: true}}, n))
 			return strings.Count(log.String(), "queue="+q.Name)
 		}
 		noisy := h.Fill("noisy", 1)
@@ -80,4 +81,55 @@ func TestExpiredLeaseLogIsRateLimited(t *testing.T) {
 		require.Equal(t, 1, expire(noisy, 1))
 		require.Subset(t, h.Scrape(), map[string]float64{"leases_reclaimed_total noisy": 101})
 	})
+}
+
+func TestEveryWayToEnqueueIsCountedAlike(t *testing.T) {
+	keyed := func(n int) (ms []storage.NewMessage) {
+		for i := range n {
+			ms = append(ms, storage.NewMessage{Queue: "q", Payload: []byte("hi"), OrderingKey: "o", IdempotencyKey: fmt.Sprint("k", i+1)})
+		}
+		return ms
+	}
+	for name, enqueue := range map[string]func(h *replicatest.Replica, n int){
+		"request": func(h *replicatest.Replica, n int) {
+			require.NoError(h.T, replicatest.ErrorOf(h.Enqueue(h.T.Context(), access.Caller{}, keyed(n))))
+		},
+		"follow-up": func(h *replicatest.Replica, n int) {
+			require.NoError(h.T, h.Send(access.Caller{}, "parent", 1))
+			parent := replicatest.Complete(h.Poll("parent", "w", 1)[0], keyed(n)...)
+			parent.Queue = "parent"
+			require.NoError(h.T, h.Apply(parent))
+		},
+		"client transaction": func(h *replicatest.Replica, n int) {
+			h.Commit("q", n)
+			require.NoError(h.T, h.IngestAll(h.T.Context()))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
+				q, err := h.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "q", Settings: storage.QueueSettings{MaxMessages: 100}})
+				require.NoError(t, err)
+				size := func() int {
+					room, err := h.Catalog.Room(t.Context(), "q", 100)
+					require.NoError(t, err)
+					return 100 - room
+				}
+				require.Zero(t, size(), "the only count, because virtual time stands still")
+				enqueue(h, 5)
+				enqueue(h, 2)
+				require.Equal(t, 5, size())
+				require.Len(t, h.CompleteAll(), 5)
+				require.Zero(t, size())
+
+				require.NoError(t, h.History.Flush(t.Context()))
+				recent, err := h.History.Recent(t.Context())
+				require.NoError(t, err)
+				total := recent.Queue(q.ID, 0).Total()
+				require.Equal(t, []int64{5, 5}, []int64{total.Enqueued, total.Completed})
+				require.Subset(t, h.Scrape(), map[string]float64{
+					"messages_enqueued_total q": 5, "enqueue_duplicates_total q": 2, "messages_settled_total completed q": 5,
+				})
+			})
+		})
+	}
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/server/internal/telemetry"
-	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -123,9 +122,6 @@ func (b *Broker) insert(ctx context.Context, c access.Caller, list string, ms []
 			return storage.EnqueueResult{}, batchKeyReused(i, len(ms))
 		}
 	}
-	for i := range ms {
-		b.metrics.Enqueued(ms[i].Queue, res.Items[i].Status == storage.EnqueueDuplicate)
-	}
 	return res, nil
 }
 
@@ -165,21 +161,17 @@ func batchKeyReused(index, size int) error {
 	return e
 }
 
-// announceEnqueued arranges to wake the claim requests that wait for the inserted messages. It
-// schedules one wake-up per queue, at the earliest ready time of the queue's new messages.
-func (b *Broker) announceEnqueued(ms []storage.NewMessage, res storage.EnqueueResult) {
+// afterEnqueue records a committed batch, and arranges to wake the claim requests that wait for its
+// messages. It schedules one wake-up per queue, at the earliest ready time of the new messages.
+func (b *Broker) afterEnqueue(ms []storage.NewMessage, res storage.EnqueueResult) {
 	b.db.Clock.Observe(res.Now, b.now())
-	earliest, run := map[int64]time.Time{}, int64(0)
+	b.recorder.Enqueued(ms, func(i int) bool { return res.Items[i].Status == storage.EnqueueDuplicate })
+	earliest := map[int64]time.Time{}
 	for i, item := range res.Items {
 		if item.Status != storage.EnqueueInserted {
 			continue
 		}
 		id := ms[i].QueueID
-		run++
-		if i+1 == len(ms) || ms[i+1].QueueID != id || res.Items[i+1].Status != item.Status {
-			b.history.Add(id, history.Point{Enqueued: run})
-			run = 0
-		}
 		if ms[i].Key() != "" {
 			b.catalog.Keyed.Add(id)
 		}

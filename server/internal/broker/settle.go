@@ -302,7 +302,6 @@ func (b *settleBatch) flush(ctx context.Context) error {
 		b.markTimedOut(ctx, id, len(sent), func(k int) (storage.Ref, *storage.LostCause) { return sent[k].Ref, &results[k].Cause })
 	}
 	b.out.Now = now
-	run := 0
 	for k := range results {
 		r, i := &results[k], index[k]
 		item := &b.out.Items[i]
@@ -317,26 +316,52 @@ func (b *settleBatch) flush(ctx context.Context) error {
 			b.postponed = append(b.postponed, i)
 		}
 		if r.Status == storage.ItemApplied {
-			b.recordFollowUps(sent[k].FollowUps, r.Duplicates)
-			b.tracer.FollowUpsEnqueued(ctx, sent[k].FollowUps, r)
+			b.afterFollowUps(ctx, sent[k].FollowUps, r)
 		}
-		// Consecutive items with the same queue and result share one update of the metrics and of
-		// the queue's estimated message count. This avoids locking a mutex for every item.
-		id := sent[k].Ref.QueueID
-		run++
-		if k+1 < len(results) && sent[k+1].Ref.QueueID == id && results[k+1].Status == r.Status && results[k+1].Outcome == r.Outcome {
-			continue
-		}
-		b.metrics.Settled(b.in[i].Queue, r.Status, r.Outcome, run)
-		if r.Status == storage.ItemApplied && !redelivers(r.Outcome) {
-			b.recordOutcomes(id, r.Outcome, int64(run))
-			b.catalog.Counts.Finished(id, int64(run))
-		}
-		run = 0
 	}
-	b.recordAttempts(sent, results, index)
+	b.record(sent, results, index)
 	b.announceSettled(sent, results, index, now)
 	return nil
+}
+
+// record reports the results to the recorder. index[k] is the index of sent[k] in the request. The
+// claim times come from b.leases, so record must run before the settled leases are removed from it.
+func (b *settleBatch) record(sent []storage.Settlement, results []storage.Settled, index []int) {
+	var q telemetry.Queue
+	var run int64 // consecutive settlements with one queue and result, which are reported together
+	for k := range results {
+		s, r := &sent[k], &results[k]
+		if k == 0 || s.Ref.QueueID != sent[k-1].Ref.QueueID {
+			q = b.recorder.Queue(s.Ref.QueueID, b.in[index[k]].Queue)
+		}
+		if r.Status != storage.ItemApplied {
+			q.Refused(r.Status)
+			continue
+		}
+		b.recordAttempt(q, s, r)
+		run++
+		if k+1 == len(sent) || sent[k+1].Ref.QueueID != s.Ref.QueueID || !sameResult(r, &results[k+1]) {
+			q.Settled(r.Outcome, r.DeadReason, run)
+			run = 0
+		}
+	}
+}
+
+func sameResult(a, b *storage.Settled) bool {
+	return a.Status == b.Status && a.Outcome == b.Outcome && a.DeadReason == b.DeadReason
+}
+
+func (b *settleBatch) recordAttempt(q telemetry.Queue, s *storage.Settlement, r *storage.Settled) {
+	if s.Action == storage.ActionRelease {
+		q.Released()
+		return
+	}
+	if r.Outcome == storage.OutcomeRetried || r.Outcome == storage.OutcomeDead {
+		q.Failed(cmp.Or(s.Error, s.ReasonCode))
+	}
+	if claimed, ok := b.leases.ClaimTime(s.Ref, s.Token); ok {
+		q.Ran(r.SettleTime.Sub(claimed))
+	}
 }
 
 // releaseHeld ends the reservations for follow-ups. Its arguments are nil if nothing was applied.

@@ -225,7 +225,7 @@ func TestInvalidWaitAndRescheduleRequests(t *testing.T) {
 		return replicatest.ErrorOf(h.WaitMessage(t.Context(), access.Caller{}, target, d))
 	}
 	reschedule := func(f api.Filter, d time.Duration, at time.Time) error {
-		return replicatest.ErrorOf(h.Reschedule(t.Context(), access.Caller{}, admin.RescheduleRequest{admin.BulkRequest{Queue: "q", Filter: f}, d, at}))
+		return replicatest.ErrorOf(h.Reschedule(t.Context(), access.Caller{}, admin.RescheduleRequest{BulkRequest: admin.BulkRequest{Queue: "q", Filter: f}, Delay: d, AvailableTime: at}))
 	}
 	for field, err := range map[string]error{
 		"message_id":        wait(api.Target{Queue: "q"}, 0),

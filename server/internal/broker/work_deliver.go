@@ -133,7 +133,7 @@ func (w *workSession) deliver(ctx context.Context, got dispatch.Result) bool {
 	if err != nil {
 		return false
 	}
-	w.metrics.Claimed(res.Queue, len(ms))
+	w.recorder.Delivered(res.Queue, len(ms))
 	w.metrics.WorkDelivered.Add(float64(len(ms)))
 	w.tracer.Delivered(ctx, res.Queue, res.Messages, res.sent)
 	return true

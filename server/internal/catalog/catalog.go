@@ -386,7 +386,7 @@ func (cat *Catalog) QueueName(ctx context.Context, id int64) (name, label string
 	if err != nil {
 		return fmt.Sprintf("(id %d)", id), telemetry.OtherQueues
 	}
-	return q.Name, cat.metrics.Queue(q.Name).Label
+	return q.Name, cat.metrics.Label(q.Name)
 }
 
 // CreationPolicy returns the settings of a queue that an enqueue creates, which are nil if an

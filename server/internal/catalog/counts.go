@@ -29,7 +29,7 @@ func (cat *Catalog) listForGauges(ctx context.Context) ([]storage.Queue, error) 
 	_, _ = cat.Refused.Get(ctx, struct{}{}, true) // a failure must not stop the other gauges
 	if err == nil && len(all) <= cat.cfg.QueueLabels {
 		for i := range all {
-			cat.metrics.Queue(all[i].Name)
+			cat.metrics.Label(all[i].Name)
 		}
 	}
 	return all, err

@@ -66,7 +66,7 @@ func TestM8StoppingReplicaWritesItsHistory(t *testing.T) {
 		a.Drain()
 		timedOut, cancel := context.WithCancel(t.Context())
 		cancel()
-		a.Flush(timedOut)
+		a.FlushHistory(timedOut)
 		require.EqualValues(t, 3, recentTotal(b).Enqueued)
 	})
 }
@@ -74,7 +74,7 @@ func TestM8StoppingReplicaWritesItsHistory(t *testing.T) {
 func TestM8RecreatedQueueHasNoHistory(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, _ *replicatest.Replica) {
 		a.Add(3)
-		a.Flush(t.Context())
+		a.FlushHistory(t.Context())
 		_, err := a.DeleteQueue(t.Context(), access.Caller{}, "q", true)
 		require.NoError(t, err)
 		a.Add(1)

@@ -56,7 +56,7 @@ func TestM5ListsEveryKindOfWorker(t *testing.T) {
 		b.Poll("q", "gone", 1)
 		time.Sleep(32 * time.Second)
 
-		c, renewed := access.Caller{Principal: auth.Unrestricted("mailer"), Peer: &access.Peer{"10.0.0.1:5", "sdk/1"}}, time.Now().UTC()
+		c, renewed := access.Caller{Principal: auth.Unrestricted("mailer"), Peer: &access.Peer{Address: "10.0.0.1:5", UserAgent: "sdk/1"}}, time.Now().UTC()
 		_, err := b.Renew(t.Context(), c, "q", []broker.Renewal{{Claim: api.RefOf(held[0])}})
 		require.NoError(t, err)
 		b.Poll("typo", "polls", 1)

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -30,6 +31,7 @@ type Replica struct {
 	DB        *store.DB
 	Metrics   *telemetry.Metrics
 	History   *history.Recorder
+	Recorder  *telemetry.Recorder
 	Faults    *fault.Table
 	Access    *access.Control
 	Catalog   *catalog.Catalog
@@ -37,6 +39,8 @@ type Replica struct {
 	Admin     *admin.Admin
 	Scheduler *schedule.Scheduler
 	Diagnoser *diagnosis.Diagnoser
+
+	log *slog.Logger
 
 	// ReplayRejected serves ReplayMessages for the events that sources rejected. The relay sets it.
 	ReplayRejected func(context.Context, access.Caller, admin.BulkRequest) (admin.BulkResult, error)
@@ -67,6 +71,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
 	r := &Replica{
+		log:     o.Logger,
 		DB:      db,
 		Metrics: telemetry.NewMetrics(o.QueueLabels, batch.LaneNames(), dispatch.Causes()),
 		History: history.New(history.Config{Store: db, Now: now, DatabaseTime: db.Clock.Read, Logger: o.Logger}),
@@ -87,6 +92,14 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		Logger:        o.Logger,
 		Now:           now,
 	}, db, r.Access, r.Metrics)
+	r.Recorder = telemetry.NewRecorder(telemetry.RecorderConfig{
+		Metrics:   r.Metrics,
+		History:   r.History,
+		QueueName: r.Catalog.QueueName,
+		Resize:    r.Catalog.Counts.Resize,
+		Logger:    o.Logger,
+		Now:       now,
+	})
 	r.Broker = broker.New(broker.Config{
 		Replica:         o.Replica,
 		MaxPayloadBytes: o.MaxPayloadBytes,
@@ -98,7 +111,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		BeforeClaim:     t.BeforeClaim,
 		Logger:          o.Logger,
 		Now:             now,
-	}, db, r.Access, r.Catalog, r.Metrics, r.History, telemetry.NewTracer(o.TracerProvider, o.Version))
+	}, db, r.Access, r.Catalog, r.Metrics, r.Recorder, telemetry.NewTracer(o.TracerProvider, o.Version))
 	r.Scheduler = schedule.New(schedule.Config{
 		CreateQueues:    o.CreateQueues,
 		QueueDefaults:   o.QueueDefaults,
@@ -116,7 +129,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		RetentionNeed:   r.Scheduler.RetentionNeed,
 		Logger:          o.Logger,
 		Now:             now,
-	}, db, r.Access, r.Catalog, r.Broker, r.Metrics, r.History)
+	}, db, r.Access, r.Catalog, r.Broker, r.Recorder)
 	r.Diagnoser = diagnosis.New(diagnosis.Config{
 		Version:     o.Version,
 		Replica:     o.Replica,
@@ -144,4 +157,17 @@ func (r *Replica) Run(ctx context.Context) {
 	r.Broker.Run(ctx)
 	r.Catalog.Counts.Wait()
 	wg.Wait()
+}
+
+// historyFlushTimeout limits how long writing the history can delay a shutdown.
+const historyFlushTimeout = 2 * time.Second
+
+// FlushHistory takes up to 2 seconds to write the rest of the queues' history, even if ctx has
+// ended. A graceful shutdown calls it last, before it ends the context of Run.
+func (r *Replica) FlushHistory(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), historyFlushTimeout)
+	defer cancel()
+	if err := r.History.Flush(ctx); err != nil {
+		r.log.WarnContext(ctx, "cannot write the latest history of the queues; the console's charts will lack it", slog.Any("error", err))
+	}
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
@@ -26,7 +25,7 @@ type Metrics struct {
 	collectors []prometheus.Collector
 
 	enqueues, duplicates, claims, settlements, rejections *prometheus.CounterVec
-	Cancels, Revokes, redrives, purges                    *prometheus.CounterVec
+	cancels, revokes, redrives, purges                    *prometheus.CounterVec
 	claimStatements, claimsLimited, unclaims              *prometheus.CounterVec
 	notificationsSent, signals, deaths, reclaims          *prometheus.CounterVec
 	batchRejections, batchSplits, claimsLost, ingested    *prometheus.CounterVec
@@ -41,32 +40,25 @@ type Metrics struct {
 	lanes map[string]laneSeries
 
 	maxQueueLabels int
-	Other          *QueueSeries
+	other          *queueSeries
 	mu             sync.RWMutex
-	queues         map[string]*QueueSeries
+	queues         map[string]*queueSeries
 }
 
-// QueueSeries caches a queue's counters, because looking up a counter by label is several times
+// queueSeries caches a queue's counters, because looking up a counter by label is several times
 // slower than incrementing it.
-type QueueSeries struct {
-	Label string
+type queueSeries struct {
+	label string
 
-	enqueued, duplicate, claimed, Redriven, Purged, Reclaimed prometheus.Counter
-	WaitTime, RunTime                                         prometheus.Observer
+	enqueued, duplicate, claimed, redriven, purged, reclaimed prometheus.Counter
+	waitTime, runTime                                         prometheus.Observer
 
-	Settled  [storage.OutcomeCancelled + 1]prometheus.Counter
-	rejected map[storage.ItemStatus]prometheus.Counter
-	dead     map[storage.DeadReason]prometheus.Counter
+	settled [storage.OutcomeCancelled + 1]prometheus.Counter
+	refused map[storage.ItemStatus]prometheus.Counter
+	dead    map[storage.DeadReason]prometheus.Counter
 
-	// LeaseLog limits the rate of log lines about expired leases.
-	LeaseLog *rate.Limiter
-}
-
-// CountDead counts a new dead letter. It does nothing for DeadReasonNone.
-func (s *QueueSeries) CountDead(reason storage.DeadReason) {
-	if c := s.dead[reason]; c != nil {
-		c.Inc()
-	}
+	// leaseLog limits the rate of log lines about expired leases.
+	leaseLog *rate.Limiter
 }
 
 type laneSeries struct {
@@ -77,24 +69,24 @@ type laneSeries struct {
 // NewMetrics returns the metrics of a replica. lanes and causes are the names of the batching lanes
 // and of the triggers of claim statements.
 func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
-	m := &Metrics{maxQueueLabels: maxQueueLabels, queues: map[string]*QueueSeries{}, lanes: map[string]laneSeries{}}
-	m.enqueues = m.Vec("queuebox_messages_enqueued_total", "Messages inserted.", "queue")
+	m := &Metrics{maxQueueLabels: maxQueueLabels, queues: map[string]*queueSeries{}, lanes: map[string]laneSeries{}}
+	m.enqueues = m.Vec("queuebox_messages_enqueued_total", "Messages inserted, however they were enqueued.", "queue")
 	m.duplicates = m.Vec("queuebox_enqueue_duplicates_total", "Messages deduplicated by their idempotency key.", "queue")
 	m.claims = m.Vec("queuebox_messages_claimed_total", "Messages delivered to workers, including claim replays.", "queue")
 	m.settlements = m.Vec("queuebox_messages_settled_total", "Settlements applied, by outcome.", "queue", "outcome")
 	m.rejections = m.Vec("queuebox_settlements_refused_total", "Settlements that changed nothing, by reason.", "queue", "reason")
-	m.Cancels = m.Vec("queuebox_cancels_total", "Cancel requests, by resulting state.", "queue", "state")
-	m.Revokes = m.Vec("queuebox_revokes_total", "RevokeClaim requests, by result.", "queue", "result")
+	m.cancels = m.Vec("queuebox_cancels_total", "Cancel requests, by resulting state.", "queue", "state")
+	m.revokes = m.Vec("queuebox_revokes_total", "RevokeClaim requests, by result.", "queue", "result")
 	m.redrives = m.Vec("queuebox_redriven_total", "Dead messages returned to pending by RedriveMessages.", "queue")
 	m.purges = m.Vec("queuebox_purged_total", "Messages deleted by PurgeMessages.", "queue")
 	m.deaths = m.Vec("queuebox_messages_dead_total", "Messages that became dead letters, by reason.", "queue", "reason")
 	m.reclaims = m.Vec("queuebox_leases_reclaimed_total", "Expired leases ended by a new claim or by the sweep.", "queue")
 	m.ingested = m.Vec("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result")
-	m.CountIngested(storage.IngestResult{})
+	m.countIngested(&storage.IngestResult{})
 	seconds := []float64{.005, .025, .1, .5, 2.5, 10, 60, 300, 1800, 10800}
 	m.waitTimes = m.histogram("queuebox_message_wait_seconds", "Time from a message's ready time to its claim.", "queue", seconds)
 	m.runTimes = m.histogram("queuebox_message_run_seconds", "Time from a claim to its settlement.", "queue", seconds)
-	m.Other = m.newQueueSeries(OtherQueues)
+	m.other = m.newQueueSeries(OtherQueues)
 
 	renewals := m.Vec("queuebox_renewals_total", "Lease renewals, by result.", "result")
 	m.RenewalsOK = renewals.WithLabelValues("ok")
@@ -168,9 +160,9 @@ func (m *Metrics) gauge(name, help string) prometheus.Gauge {
 	return g
 }
 
-// Queue returns a queue's counters. To bound metric cardinality, only the first maxQueueLabels
+// queue returns a queue's counters. To bound metric cardinality, only the first maxQueueLabels
 // queues get their own label; the rest share OtherQueues.
-func (m *Metrics) Queue(name string) *QueueSeries {
+func (m *Metrics) queue(name string) *queueSeries {
 	m.mu.RLock()
 	s, full := m.queues[name], len(m.queues) >= m.maxQueueLabels
 	m.mu.RUnlock()
@@ -182,8 +174,11 @@ func (m *Metrics) Queue(name string) *QueueSeries {
 		}
 		s = m.queues[name]
 	}
-	return cmp.Or(s, m.Other)
+	return cmp.Or(s, m.other)
 }
+
+// Label returns a queue's metric label, and exports its counters if they are new.
+func (m *Metrics) Label(queue string) string { return m.queue(queue).label }
 
 // QueueNames returns the names of the queues that have their own metric label.
 func (m *Metrics) QueueNames() []string {
@@ -205,14 +200,14 @@ func (m *Metrics) ForgetQueue(name string) {
 	}
 }
 
-func (m *Metrics) newQueueSeries(label string) *QueueSeries {
-	s := &QueueSeries{
-		Label: label, enqueued: m.enqueues.WithLabelValues(label), duplicate: m.duplicates.WithLabelValues(label),
-		claimed: m.claims.WithLabelValues(label), Redriven: m.redrives.WithLabelValues(label), Purged: m.purges.WithLabelValues(label),
-		Reclaimed: m.reclaims.WithLabelValues(label), WaitTime: m.waitTimes.WithLabelValues(label), RunTime: m.runTimes.WithLabelValues(label),
-		LeaseLog: rate.NewLimiter(rate.Every(leaseLogInterval/leaseLogLines), leaseLogLines),
+func (m *Metrics) newQueueSeries(label string) *queueSeries {
+	s := &queueSeries{
+		label: label, enqueued: m.enqueues.WithLabelValues(label), duplicate: m.duplicates.WithLabelValues(label),
+		claimed: m.claims.WithLabelValues(label), redriven: m.redrives.WithLabelValues(label), purged: m.purges.WithLabelValues(label),
+		reclaimed: m.reclaims.WithLabelValues(label), waitTime: m.waitTimes.WithLabelValues(label), runTime: m.runTimes.WithLabelValues(label),
+		leaseLog: rate.NewLimiter(rate.Every(leaseLogInterval/leaseLogLines), leaseLogLines),
 		dead:     map[storage.DeadReason]prometheus.Counter{},
-		rejected: map[storage.ItemStatus]prometheus.Counter{
+		refused: map[storage.ItemStatus]prometheus.Counter{
 			storage.ItemLost:      m.rejections.WithLabelValues(label, "claim_lost"),
 			storage.ItemSettled:   m.rejections.WithLabelValues(label, "claim_settled"),
 			storage.ItemNotFound:  m.rejections.WithLabelValues(label, "message_not_found"),
@@ -221,43 +216,18 @@ func (m *Metrics) newQueueSeries(label string) *QueueSeries {
 		},
 	}
 	for o := storage.OutcomeCompleted; o <= storage.OutcomeCancelled; o++ {
-		s.Settled[o] = m.settlements.WithLabelValues(label, api.OutcomeLabel(o))
+		s.settled[o] = m.settlements.WithLabelValues(label, api.OutcomeLabel(o))
 	}
 	for r := storage.DeadReasonRejected; api.DeadReasonName(r) != ""; r++ {
 		s.dead[r] = m.deaths.WithLabelValues(label, strings.ToLower(api.DeadReasonName(r)))
 	}
 	for _, state := range []string{"cancelled", "requested", "finished"} {
-		m.Cancels.WithLabelValues(label, state)
+		m.cancels.WithLabelValues(label, state)
 	}
 	for _, result := range []string{"pending", "dead", "cancelled", "not_claimed"} {
-		m.Revokes.WithLabelValues(label, result)
+		m.revokes.WithLabelValues(label, result)
 	}
 	return s
-}
-
-func (m *Metrics) Enqueued(queue string, duplicate bool) {
-	if duplicate {
-		m.Queue(queue).duplicate.Inc()
-	} else {
-		m.Queue(queue).enqueued.Inc()
-	}
-}
-
-func (m *Metrics) Claimed(queue string, n int) {
-	if n > 0 { // an empty claim may name a queue that does not exist, so create no label for it
-		m.Queue(queue).claimed.Add(float64(n))
-	}
-}
-
-func (m *Metrics) Settled(queue string, status storage.ItemStatus, outcome storage.Outcome, n int) {
-	s := m.Queue(queue)
-	c := s.Settled[outcome]
-	if status != storage.ItemApplied {
-		c = s.rejected[status]
-	}
-	if c != nil {
-		c.Add(float64(n))
-	}
 }
 
 // Signalled counts a signal that a stream sent about a claim.
@@ -327,7 +297,7 @@ func (m *Metrics) Rejected(lane string) { m.batchRejections.WithLabelValues(lane
 // Split counts a failed batch that was split.
 func (m *Metrics) Split(lane string) { m.batchSplits.WithLabelValues(lane).Inc() }
 
-func (m *Metrics) CountIngested(res storage.IngestResult) {
+func (m *Metrics) countIngested(res *storage.IngestResult) {
 	m.ingested.WithLabelValues("inserted").Add(float64(res.Inserted))
 	m.ingested.WithLabelValues("duplicate").Add(float64(res.Duplicates))
 	m.ingested.WithLabelValues("key_reused").Add(float64(res.Reused))
@@ -369,18 +339,10 @@ func (m *Metrics) ClaimsLost(component string) prometheus.Counter {
 	return m.claimsLost.WithLabelValues(component)
 }
 
-// ClaimLost increments queuebox_claims_lost_total for a claim that expired or was revoked. It skips
+// claimLost increments queuebox_claims_lost_total for a claim that expired or was revoked. It skips
 // the claims of package relay, which counts its own.
-func (m *Metrics) ClaimLost(workerID string) {
+func (m *Metrics) claimLost(workerID string) {
 	if !strings.HasPrefix(workerID, api.RelayWorkerPrefix) {
 		m.claimsLost.WithLabelValues("pull").Inc()
 	}
 }
-
-// These constants limit the rate of log lines about expired leases. A replica writes a burst of up
-// to leaseLogLines lines, and then leaseLogLines per leaseLogInterval. The limit is per queue,
-// except that queues that share a metric label also share the limit.
-const (
-	leaseLogLines    = 10
-	leaseLogInterval = time.Minute
-)

@@ -51,6 +51,7 @@ func AddIngested(sum *storage.IngestResult, res storage.IngestResult) {
 	sum.Duplicates += res.Duplicates
 	sum.Reused += res.Reused
 	sum.InsertedQueues = append(sum.InsertedQueues, res.InsertedQueues...)
+	sum.DuplicateQueues = append(sum.DuplicateQueues, res.DuplicateQueues...)
 	sum.ReusedQueues = append(sum.ReusedQueues, res.ReusedQueues...)
 	sum.Ready = MergeReady(sum.Ready, res.Ready)
 	sum.Now = Later(sum.Now, res.Now)

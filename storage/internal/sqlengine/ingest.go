@@ -214,6 +214,11 @@ func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys l
 	res.Reused = len(reused)
 	res.Inserted = len(b.New) - len(reused)
 	res.Duplicates = len(b.messages) - len(b.New)
+	for i := range b.messages {
+		if _, stored := slices.BinarySearch(b.New, i); !stored {
+			res.DuplicateQueues = append(res.DuplicateQueues, b.messages[i].QueueID)
+		}
+	}
 	if err := b.insertNew(ctx, keys.byName); err != nil {
 		return err
 	}

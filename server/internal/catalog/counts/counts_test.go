@@ -88,7 +88,7 @@ func TestL3LocalChangesAreCountedOnce(t *testing.T) {
 		c := newCache(t, store)
 		require.False(t, fits(t, c, 1, 10))
 		store.ready.Store(7)
-		c.Finished(1, 3)
+		c.Resize(1, -3)
 		require.True(t, fits(t, c, 1, 10), "finished messages make room before the next count")
 		time.Sleep(sizeTTL)
 		require.False(t, fits(t, c, 3, 10))

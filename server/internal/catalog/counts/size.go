@@ -67,8 +67,15 @@ func (c *Cache) Release(queueID, reserved, inserted int64) {
 	}
 }
 
-// Finished records that n messages reached a final state.
-func (c *Cache) Finished(queueID, n int64) { c.Release(queueID, 0, -n) }
+// Resize adds n to the estimated size of a queue, for a change that had no reservation. It ignores a
+// queue that no limit covers.
+func (c *Cache) Resize(queueID, n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d := c.changes[queueID]; d != nil {
+		d.net += n
+	}
+}
 
 // Tracked returns the ids of the queues whose changes c is tracking.
 func (c *Cache) Tracked() map[int64]bool {
