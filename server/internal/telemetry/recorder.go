@@ -96,11 +96,16 @@ func (q Queue) enqueued(inserted, duplicates int64) {
 // Ingested records what became of rows that client transactions had committed.
 func (r *Recorder) Ingested(ctx context.Context, res *storage.IngestResult) {
 	r.cfg.Metrics.countIngested(res)
+	// Resize first. A count that starts during a lookup already includes the messages, so adding
+	// them afterward would count them twice.
+	inserted := countByQueue(res.InsertedQueues)
+	for id, n := range inserted {
+		r.cfg.Resize(id, n)
+	}
 	var q Queue
-	for id, n := range countByQueue(res.InsertedQueues) {
+	for id, n := range inserted {
 		q = r.lookUp(ctx, id, q)
 		q.enqueued(n, 0)
-		r.cfg.Resize(id, n)
 	}
 	for id, n := range countByQueue(res.DuplicateQueues) {
 		q = r.lookUp(ctx, id, q)
