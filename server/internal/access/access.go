@@ -192,7 +192,7 @@ func (ac *Control) Begin(ctx context.Context, c *Caller, a Action) (context.Cont
 	return gate.With(ctx, u), nil
 }
 
-// BeginUnscoped is like begin, for a request that names no queue. It also requires that at least
+// BeginUnscoped is like Begin, for a request that names no queue. It also requires that at least
 // one of the principal's grants permits the action, whichever queues that grant covers.
 func (ac *Control) BeginUnscoped(ctx context.Context, c *Caller, a Action) (context.Context, error) {
 	ctx, err := ac.Begin(ctx, c, a)
@@ -207,7 +207,7 @@ func (ac *Control) BeginUnscoped(ctx context.Context, c *Caller, a Action) (cont
 	return ctx, ac.deny(ctx, c, "")
 }
 
-// BeginBatch is like begin, for a batch of n items. An empty batch has no queue to authorize, so it
+// BeginBatch is like Begin, for a batch of n items. An empty batch has no queue to authorize, so it
 // is checked with BeginUnscoped.
 func (ac *Control) BeginBatch(ctx context.Context, c *Caller, a Action, n int) (context.Context, error) {
 	if n == 0 {

@@ -68,8 +68,8 @@ type BulkResult struct {
 	More bool
 	// ResumeToken is set only by Replay. To continue the replay, pass it in the next request.
 	ResumeToken string
-	// Outcomes is set only by ReplayRejected. It divides Count into "stored", "duplicate", "filtered"
-	// and "rejected".
+	// Outcomes is set only by a replay of rejected events. It divides Count into "stored",
+	// "duplicate", "filtered" and "rejected".
 	Outcomes map[string]int64
 }
 

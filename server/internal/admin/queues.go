@@ -25,7 +25,7 @@ func ETag(q storage.Queue) string {
 func formatETag(n uint64) string { return "v" + strconv.FormatUint(n, 10) }
 
 // CreateQueue creates a queue. It fails with [api.ReasonQueueExists] if the name is in use, or with
-// [api.ReasonQueueLimit] at Config.MaxQueues or the principal's quota.
+// [api.ReasonQueueLimit] at Options.MaxQueues or the principal's quota.
 func (a *Admin) CreateQueue(ctx context.Context, c access.Caller, spec api.QueueSpec) (q storage.Queue, err error) {
 	defer api.WrapError(ctx, &err)
 	if ctx, err = a.access.Begin(ctx, &c, access.ActCreateQueue); err != nil {

@@ -196,7 +196,7 @@ func (v *Validator) Mask(paths []string, src storage.QueueSettings) []func(*stor
 type QueueSpec struct {
 	Name string
 	// Settings are the requested settings. Use Unlimited or Forever to request no limit. A zero
-	// field normally takes its value from Config.QueueDefaults. In an update, however, a zero limit
+	// field normally takes its value from Options.QueueDefaults. In an update, however, a zero limit
 	// means no limit, so that the result of GetQueue can be written back unchanged. Likewise, a
 	// zero Retry.Jitter in an update means no jitter, unless Retry is unset (see HasRetry).
 	Settings storage.QueueSettings

@@ -398,7 +398,7 @@ func QueuePageToken(name string) string {
 	return "q" + base64.RawURLEncoding.EncodeToString([]byte(name))
 }
 
-// MaxPayloadLimit is the largest allowed Config.MaxPayloadBytes.
+// MaxPayloadLimit is the largest allowed Options.MaxPayloadBytes.
 const MaxPayloadLimit = 32 << 20
 
 // MaxResponseBytes returns the limit on the encoded size of a claim response or a page of messages.

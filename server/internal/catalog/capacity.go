@@ -93,7 +93,7 @@ func (cat *Catalog) Release(held *Reservation, ms []storage.NewMessage, inserted
 	})
 }
 
-// ReleaseCounts is like release. added returns the number of messages that were added to a queue.
+// ReleaseCounts is like Release. added returns the number of messages that were added to a queue.
 func (cat *Catalog) ReleaseCounts(held *Reservation, added func(queueID int64) int64) {
 	for id, reserved := range held.queues {
 		cat.Counts.Release(id, reserved, added(id))

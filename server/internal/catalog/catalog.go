@@ -129,7 +129,7 @@ func (r resolver) Find(ctx context.Context, name string) (q storage.Queue, found
 	return q, found, err
 }
 
-// FindInto is like find, but stores the queue in q. A Queue is large, and returning it by value
+// FindInto is like Find, but stores the queue in q. A Queue is large, and returning it by value
 // would double the goroutine stack size of a waiting claim request.
 func (r resolver) FindInto(ctx context.Context, name string, q *storage.Queue) (found bool, err error) {
 	if err := r.catalog.access.Authorize(ctx, &r.caller, name); err != nil {
@@ -138,7 +138,7 @@ func (r resolver) FindInto(ctx context.Context, name string, q *storage.Queue) (
 	return r.catalog.findInto(ctx, name, q)
 }
 
-// Refresh is like find, but it reads the queue from the database.
+// Refresh is like Find, but it reads the queue from the database.
 func (r resolver) Refresh(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
 	if err := r.catalog.access.Authorize(ctx, &r.caller, name); err != nil {
 		return q, false, err
@@ -156,7 +156,7 @@ func (cat *Catalog) ForgetTargets(ms []storage.NewMessage) {
 
 // Owner looks up the named queue, which is expected to contain the message that ref identifies. It
 // returns the zero Queue if the queue does not exist. If the cached queue's id differs from
-// ref.QueueID, the cache may be stale, so owner reads the queue from the database.
+// ref.QueueID, the cache may be stale, so Owner reads the queue from the database.
 func (r resolver) Owner(ctx context.Context, name string, ref storage.Ref) (storage.Queue, error) {
 	q, found, err := r.Find(ctx, name)
 	if found && !api.InQueue(q, ref) {
@@ -218,7 +218,7 @@ func (r resolver) List(ctx context.Context, after string, limit int) (out []stor
 	}
 }
 
-// Queue is like refresh, but a missing queue is an error.
+// Queue is like Refresh, but a missing queue is an error.
 func (r resolver) Queue(ctx context.Context, name string) (storage.Queue, error) {
 	if err := api.ValidateQueue(name); err != nil {
 		return storage.Queue{}, err
@@ -354,7 +354,7 @@ func (cat *Catalog) all(ctx context.Context) (all []storage.Queue, _ error) {
 }
 
 // Ensure creates a queue with the default settings. If a concurrent request created the queue
-// first, ensure returns that queue.
+// first, Ensure returns that queue.
 func (r resolver) Ensure(ctx context.Context, name string) (storage.Queue, error) {
 	cat := r.catalog
 	created := false

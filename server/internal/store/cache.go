@@ -57,7 +57,7 @@ func (c *Cache[K, V]) Get(ctx context.Context, key K) (V, error) {
 	return c.fetch(ctx, key)
 }
 
-// Reload returns a value from a load that started after reload was called.
+// Reload returns a value from a load that started after Reload was called.
 func (c *Cache[K, V]) Reload(ctx context.Context, key K) (V, error) {
 	c.mu.Lock()
 	delete(c.flights, key)

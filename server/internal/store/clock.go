@@ -11,12 +11,12 @@ import (
 // (D11). It extrapolates the latest reading for up to a second. No lease decision depends on it.
 type Clock struct {
 	latest *Cache[struct{}, clockReading]
-	// fresh shares the queries of anchor, and caches nothing. It is nil if Store.Now is not the clock
+	// fresh shares the queries of Anchor, and caches nothing. It is nil if Store.Now is not the clock
 	// of the leases.
 	fresh *Cache[struct{}, clockReading]
 }
 
-// slowCall is how long a storage call must take before anchor reads the clock again. anchorTimeout
+// slowCall is how long a storage call must take before Anchor reads the clock again. anchorTimeout
 // is how long a response waits for that reading.
 const slowCall, anchorTimeout = 250 * time.Millisecond, 100 * time.Millisecond
 

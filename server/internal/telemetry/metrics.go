@@ -16,11 +16,11 @@ import (
 )
 
 // OtherQueues is the metric label value shared by all queues that do not have their own. At most
-// Config.QueueLabels queues have their own.
+// Options.QueueLabels queues have their own.
 const OtherQueues = "(other)"
 
-// Metrics holds the broker's metrics, which docs/reference/metrics.md describes. Its exported
-// methods implement dispatch.Metrics and batch.Metrics.
+// Metrics holds the broker's metrics, which docs/reference/metrics.md describes. It
+// implements dispatch.Metrics and batch.Metrics.
 type Metrics struct {
 	collectors []prometheus.Collector
 
