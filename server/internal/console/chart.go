@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
-	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 )
 
 // period is a span of history that the queue page offers.
@@ -58,7 +58,7 @@ type measure struct {
 	value                func(p point, seconds float64) float64
 }
 
-type point = *diagnosis.HistoryPoint
+type point = *history.Point
 
 // unit is a unit of the y axis, and the factor that converts a value to it.
 type unit struct {
@@ -69,7 +69,7 @@ type unit struct {
 func peakBacklog(p point, _ float64) float64 { return float64(p.Peak) }
 
 // queueCharts draws h. The backlog ends with the current count, which is more recent than h.
-func queueCharts(h diagnosis.History, p period, backlog int64) charts {
+func queueCharts(h history.Series, p period, backlog int64) charts {
 	out := charts{Period: p}
 	if len(h.Points) == 0 {
 		return out
@@ -109,12 +109,12 @@ func queueCharts(h diagnosis.History, p period, backlog int64) charts {
 }
 
 // sparkline charts the recent number of unfinished messages.
-func sparkline(h diagnosis.History) []series {
+func sparkline(h history.Series) []series {
 	return newChart("", h, h.End.Sub(h.Start), []unit{{"", 1}}, measure{class: "active", value: peakBacklog}).Series
 }
 
 // inOut returns the recent rates at which messages were enqueued and completed, or "".
-func inOut(h diagnosis.History) string {
+func inOut(h history.Series) string {
 	const window = 30 * time.Second
 	if len(h.Points) == 0 {
 		return ""
@@ -125,7 +125,7 @@ func inOut(h diagnosis.History) string {
 
 // newChart draws every point, so that a single one stands out. It uses the first unit in which the
 // largest value is at least 2, or else the last.
-func newChart(title string, h diagnosis.History, span time.Duration, units []unit, measures ...measure) chart {
+func newChart(title string, h history.Series, span time.Duration, units []unit, measures ...measure) chart {
 	xs := make([]float64, len(h.Points))
 	values := make([][]float64, len(measures))
 	top := 0.0

@@ -159,7 +159,7 @@ func (r *request) Problems(queues []monitor.QueueSummary, limit int) []finding {
 		for j := range all {
 			switch f := &all[j]; {
 			case !f.Problem:
-			case f.Cause == api.CauseReloadFailed || f.Cause == api.CauseDiagnosisIncomplete:
+			case f.Cause.WholeReplica():
 				f.Queue = ""
 				if !slices.ContainsFunc(replica, func(g finding) bool { return g.Cause == f.Cause }) {
 					replica = append(replica, *f)

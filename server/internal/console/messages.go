@@ -142,7 +142,7 @@ func (c *console) message(r *request) error {
 		ready := m.State == storage.StatePending && !m.Blocked && !m.ReadyTime.After(r.Now) && m.ExpireTime.IsZero()
 		if ready && !s.Paused && s.Stats.Ready > largeBacklog && r.Param("ahead") == "" {
 			page.Backlog = s.Stats.Ready
-		} else if x, err = c.Diagnoser.Explain(r.ctx, r.caller, r.Queue, id); err != nil {
+		} else if x, err = c.Diagnoser.ExplainMessage(r.ctx, r.caller, api.Target{Queue: r.Queue, MessageID: id}); err != nil {
 			return err
 		}
 		page.Explanation = &x

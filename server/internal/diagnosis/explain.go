@@ -28,11 +28,6 @@ type Explanation struct {
 	Ahead int64
 }
 
-// Explain is shorthand for [Diagnoser.ExplainMessage] with a message id.
-func (dg *Diagnoser) Explain(ctx context.Context, c access.Caller, queue, messageID string) (Explanation, error) {
-	return dg.ExplainMessage(ctx, c, api.Target{Queue: queue, MessageID: messageID})
-}
-
 // ExplainMessage reports what prevents a message from being claimed.
 func (dg *Diagnoser) ExplainMessage(ctx context.Context, c access.Caller, t api.Target) (_ Explanation, err error) {
 	defer api.WrapError(ctx, &err)

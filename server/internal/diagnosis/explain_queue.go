@@ -13,6 +13,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -138,10 +139,10 @@ type diagnosis struct {
 	rejected                 QueueFinding // set if the queue's sources have rejected events
 	keepsRejected            bool         // the queue is the one that keeps those events
 
-	recent           History // has no points if the queue has no history, or it could not be read
-	incomplete       bool    // the history or the other replicas' faults could not be read
-	delayed, blocked bool    // some messages wait for a time, or for an ordering key or a group
-	undelayed        int64   // unfinished messages that are not delayed; may be unset unless their number grows
+	recent           history.Series // has no points if the queue has no history, or it could not be read
+	incomplete       bool           // the history or the other replicas' faults could not be read
+	delayed, blocked bool           // some messages wait for a time, or for an ordering key or a group
+	undelayed        int64          // unfinished messages that are not delayed; may be unset unless their number grows
 	// retrying reports that all messages are delayed, and that one has long been failing.
 	retrying   bool
 	retryError string
@@ -158,7 +159,7 @@ func (d *diagnosis) explain() QueueExplanation {
 		d.rejected.Problem = false
 		return QueueExplanation{Findings: []QueueFinding{d.rejected}, Now: d.Now}
 	case d.keepsRejected:
-		d.recent = History{} // the failures of earlier replays are over
+		d.recent = history.Series{} // the failures of earlier replays are over
 	case d.rejected.Problem:
 		d.problems = append(d.problems, d.rejected)
 	}

@@ -50,7 +50,7 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
 	// report sends the combined gauges of a group of queues.
-	report := func(label string, group []CountedQueue) {
+	report := func(label string, group []counts.Queue) {
 		byState := map[string]int64{}
 		var oldest, oldestClaim time.Duration
 		for i := range group {
@@ -109,7 +109,7 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 // refusedByLabel returns the last count of refused messages, and 0 for the other labelled queues.
 // Applications choose the names, so those beyond Config.QueueLabels, and those that are not valid
 // labels, are combined.
-func (g *queueGauges) refusedByLabel(queues []CountedQueue) map[string]int64 {
+func (g *queueGauges) refusedByLabel(queues []counts.Queue) map[string]int64 {
 	last := g.catalog.Refused.Peek(struct{}{})
 	byLabel := map[string]int64{}
 	if last.Failed && g.now().Sub(last.Loaded) > time.Minute {

@@ -9,6 +9,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 )
 
 // This file holds the rules that diagnose a queue from its recent history (M9). They read only their
@@ -36,16 +37,16 @@ const (
 )
 
 // from returns the part of h that begins with point i.
-func from(h History, i int) History {
+func from(h history.Series, i int) history.Series {
 	h.Start = h.Start.Add(time.Duration(i) * h.Step)
 	h.Points = h.Points[i:]
 	return h
 }
 
-func length(h History) time.Duration { return h.End.Sub(h.Start).Round(time.Second) }
+func length(h history.Series) time.Duration { return h.End.Sub(h.Start).Round(time.Second) }
 
 // lastIndex returns the index of the last matching point before end, or -1.
-func lastIndex(h History, end int, match func(*HistoryPoint) bool) int {
+func lastIndex(h history.Series, end int, match func(*history.Point) bool) int {
 	for end--; end >= 0 && !match(&h.Points[end]); {
 		end--
 	}
@@ -56,7 +57,7 @@ func lastIndex(h History, end int, match func(*HistoryPoint) bool) int {
 // sustained period or more, and the next is not overdue. The period adapts to the traffic, so the
 // rule holds for a thousand events a second and for one every few minutes. It returns the indexes
 // of the first and last of the three, or else the result of [sporadic].
-func recurring(h History, match func(*HistoryPoint) bool) (first, last int, ok bool) {
+func recurring(h history.Series, match func(*history.Point) bool) (first, last int, ok bool) {
 	if len(h.Points) == 0 {
 		return 0, 0, false
 	}
@@ -77,7 +78,7 @@ func recurring(h History, match func(*HistoryPoint) bool) (first, last int, ok b
 // sporadic reports whether matching points have resumed after three pauses, and the current pause is
 // not much longer than those. Random events would otherwise be a problem only while their latest gaps
 // happen to be alike.
-func sporadic(h History, last int, match func(*HistoryPoint) bool) (first int, ok bool) {
+func sporadic(h history.Series, last int, match func(*history.Point) bool) (first int, ok bool) {
 	pauses := 0
 	longest := 0
 	limit := int(maxGap / h.Step)
@@ -92,19 +93,19 @@ func sporadic(h History, last int, match func(*HistoryPoint) bool) (first int, o
 	return first, pauses >= 3 && len(h.Points)-1-last <= min(2*longest, limit)
 }
 
-func mostlyFails(p *HistoryPoint) bool {
+func mostlyFails(p *history.Point) bool {
 	return p.Failed > 0 && float64(p.Failed) >= failingShare*float64(p.Failed+p.Completed)
 }
 
 // leavesRetries reports whether some of the failures in sum have not been retried yet. If no message
 // has ended, the retries in sum may be those of earlier failures.
-func leavesRetries(sum *HistoryPoint) bool {
+func leavesRetries(sum *history.Point) bool {
 	removed := sum.Dead - min(0, sum.Adjusted)
 	return sum.Failed > sum.Retried+removed || sum.Completed+removed == 0
 }
 
 // failingOften returns the part of h in which a large share of the attempts failed, if they still do.
-func failingOften(h History) (History, bool) {
+func failingOften(h history.Series) (history.Series, bool) {
 	first, last, ok := recurring(h, mostlyFails)
 	if !ok {
 		return h, false
@@ -120,13 +121,13 @@ func failingOften(h History) (History, bool) {
 // failingLast returns the failures since the last success, if they began a sustained period ago and
 // either go on or have left messages waiting for a retry. delayed reports that the queue has
 // delayed messages, and retrying that one of them has been failing for the sustained period.
-func failingLast(h History, delayed, retrying bool) (History, bool) {
-	last := lastIndex(h, len(h.Points), func(p *HistoryPoint) bool { return p.Failed+p.Completed > 0 })
+func failingLast(h history.Series, delayed, retrying bool) (history.Series, bool) {
+	last := lastIndex(h, len(h.Points), func(p *history.Point) bool { return p.Failed+p.Completed > 0 })
 	if last < 0 || !mostlyFails(&h.Points[last]) {
-		return History{}, last < 0 && retrying // a backoff can outlast the history
+		return history.Series{}, last < 0 && retrying // a backoff can outlast the history
 	}
-	first := min(last, 1+lastIndex(h, last+1, func(p *HistoryPoint) bool { return p.Completed > 0 }))
-	first += slices.IndexFunc(h.Points[first:], func(p HistoryPoint) bool { return p.Failed > 0 })
+	first := min(last, 1+lastIndex(h, last+1, func(p *history.Point) bool { return p.Completed > 0 }))
+	first += slices.IndexFunc(h.Points[first:], func(p history.Point) bool { return p.Failed > 0 })
 	sum := from(h, first).Total()
 	span := time.Duration(last-first) * h.Step
 	continues := sum.Failed >= fewAttempts && span >= sustained && length(from(h, last+1)) <= min(span, maxGap)
@@ -136,7 +137,7 @@ func failingLast(h History, delayed, retrying bool) (History, bool) {
 }
 
 // growth returns the sum of the last growthMinutes of h, if the backlog grew throughout.
-func growth(h History) (sum HistoryPoint, ok bool) {
+func growth(h history.Series) (sum history.Point, ok bool) {
 	if h = h.Written(); len(h.Points) == 0 {
 		return sum, false
 	}
@@ -164,14 +165,14 @@ func (d *diagnosis) explainFailures() {
 		d.add(QueueFinding{Cause: api.CauseHighFailureRate, Problem: true, Command: d.command("messages list")},
 			"%s%s", text, naming("The main error is", sum.Errors.Top(), d.retryError))
 	}
-	if first, _, ok := recurring(d.recent, func(p *HistoryPoint) bool { return p.Lost > 0 }); ok {
+	if first, _, ok := recurring(d.recent, func(p *history.Point) bool { return p.Lost > 0 }); ok {
 		h = from(d.recent, first)
 		sum := h.Total()
 		d.add(QueueFinding{Cause: api.CauseWorkerCrashLooping, Problem: true, Command: d.command("workers list")},
 			"In the last %v, workers lost %d claims, because leases expired or streams broke.%s Look for crashes, pauses and hung handlers.",
 			length(h), sum.Lost, cmp.Or(naming("The worker that lost most is", sum.Workers.Top()), naming("The latest was", d.lostBy)))
 	}
-	if first, _, ok := recurring(d.recent, func(p *HistoryPoint) bool { return p.Dead > 0 }); ok {
+	if first, _, ok := recurring(d.recent, func(p *history.Point) bool { return p.Dead > 0 }); ok {
 		h = from(d.recent, first)
 		sum := h.Total()
 		d.add(QueueFinding{Cause: api.CauseDeadLettersGrowing, Problem: true, Command: d.command("messages list --state=dead")},
@@ -183,7 +184,7 @@ func (d *diagnosis) explainFailures() {
 // purpose, so this is a problem only if little else happens.
 func (d *diagnosis) explainReleases() {
 	h := d.recent.Last(sustained)
-	_, _, stuck := recurring(d.recent, func(p *HistoryPoint) bool { return p.Released > manyReleases*p.Completed })
+	_, _, stuck := recurring(d.recent, func(p *history.Point) bool { return p.Released > manyReleases*p.Completed })
 	if sum := h.Total(); sum.Released >= manyReleases && (stuck || d.delayed) && !d.hasFault(api.CauseDestinationFailing) {
 		d.add(QueueFinding{Cause: api.CauseRepeatedReleases, Problem: stuck, Command: d.command("messages list")},
 			"In the last %v, workers released %d claims and completed %d. Look for a busy advisory lock, a task without a handler, or a handler that snoozes.",

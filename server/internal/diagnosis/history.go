@@ -12,16 +12,9 @@ import (
 // recentHistoryTTL is how long a replica reuses the recent history of all queues.
 const recentHistoryTTL = 2 * time.Second
 
-type (
-	// History describes what happened in a queue on all replicas, as a series of points.
-	History = history.Series
-	// HistoryPoint is one interval of a [History].
-	HistoryPoint = history.Point
-)
-
 // QueueHistory returns the last span of a queue's history, at most 24 hours. The points are 15
 // seconds long if span is at most an hour, and otherwise 5 minutes.
-func (dg *Diagnoser) QueueHistory(ctx context.Context, c access.Caller, queue string, span time.Duration) (h History, err error) {
+func (dg *Diagnoser) QueueHistory(ctx context.Context, c access.Caller, queue string, span time.Duration) (h history.Series, err error) {
 	defer api.WrapError(ctx, &err)
 	if ctx, err = dg.access.Begin(ctx, &c, access.ActExplainQueue); err != nil {
 		return h, err

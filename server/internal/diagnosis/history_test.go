@@ -12,7 +12,6 @@ import (
 	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker"
-	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
 	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/server/options"
@@ -21,7 +20,7 @@ import (
 )
 
 // recentTotal returns the sum of the recent history of queue "q".
-func recentTotal(h *replicatest.Replica) diagnosis.HistoryPoint {
+func recentTotal(h *replicatest.Replica) history.Point {
 	h.T.Helper()
 	q, err := h.GetQueue(h.T.Context(), access.Caller{}, "q")
 	require.NoError(h.T, err)
@@ -49,7 +48,7 @@ func TestM8HistorySumsTheReplicas(t *testing.T) {
 			h, err := a.QueueHistory(t.Context(), access.Caller{}, "q", span)
 			require.NoError(t, err)
 			got := h.Total()
-			require.Equal(t, diagnosis.HistoryPoint{
+			require.Equal(t, history.Point{
 				Enqueued: 7, Claimed: 8, Completed: 1, Failed: 2, Lost: 4, Dead: 1, Released: 1, Backlog: 5, Peak: 5, CountedAt: got.CountedAt, LastLost: got.LastLost,
 				WaitSeconds: got.WaitSeconds, MaxWait: got.MaxWait,
 				Errors: history.Tally{{Text: "timeout", Count: 2}}, Workers: history.Tally{{Text: "crashes", Count: 1}},

@@ -12,6 +12,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/costcache"
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
 	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/server/internal/telemetry"
 	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
@@ -38,7 +39,7 @@ const (
 
 // DiagnosedQueue is a queue, its latest counts and the urgency of its problems.
 type DiagnosedQueue struct {
-	CountedQueue
+	counts.Queue
 
 	Urgency Urgency
 	causes  []api.QueueCause // the queue's own problems
@@ -150,7 +151,7 @@ func (dg *Diagnoser) findHealth(ctx context.Context, d *diagnosis) error {
 }
 
 // diagnoseAll diagnoses every listed queue from its counts, history and faults.
-func (dg *Diagnoser) diagnoseAll(queues []CountedQueue, s *shared, faults map[string][]fault.Report) []DiagnosedQueue {
+func (dg *Diagnoser) diagnoseAll(queues []counts.Queue, s *shared, faults map[string][]fault.Report) []DiagnosedQueue {
 	p := &dg.problems
 	refused := dg.catalog.Refused.Peek(struct{}{}).Value
 	kept := map[string]bool{} // whether each queue for rejected events has any
@@ -166,8 +167,8 @@ func (dg *Diagnoser) diagnoseAll(queues []CountedQueue, s *shared, faults map[st
 	now := dg.now()
 	for i := range queues {
 		q, st := &all[i], &queues[i].Stats
-		q.CountedQueue = queues[i]
-		d := diagnosis{queue: *q.Queue, faults: faults[q.Name], refused: QueueFinding{Cause: api.CauseRefusedMessages, Problem: refused[q.Name] > 0}}
+		q.Queue = queues[i]
+		d := diagnosis{queue: *q.Queue.Queue, faults: faults[q.Name], refused: QueueFinding{Cause: api.CauseRefusedMessages, Problem: refused[q.Name] > 0}}
 		if s.history != nil && s.history.Has(q.ID) {
 			d.recent = s.history.Queue(q.ID, 0)
 		}
@@ -190,7 +191,7 @@ func (dg *Diagnoser) diagnoseAll(queues []CountedQueue, s *shared, faults map[st
 			retryBy[q.ID] = remembered
 		}
 		switch {
-		case slices.ContainsFunc(d.faults, func(f fault.Report) bool { return !f.Notice }), slices.ContainsFunc(q.causes, func(c api.QueueCause) bool { return c >= api.CauseHighFailureRate }):
+		case slices.ContainsFunc(d.faults, func(f fault.Report) bool { return !f.Notice }), slices.ContainsFunc(q.causes, api.QueueCause.Failing):
 			q.Urgency = UrgencyFailing
 		case len(q.causes) > 0 || d.mayBlockKeys(st) && !d.keepsRejected:
 			q.Urgency = UrgencyWaiting
@@ -239,9 +240,11 @@ func (dg *Diagnoser) problemsByLabel(s *shared) map[string]map[api.QueueCause]fl
 	// The causes that have alerts are always exported, so that a query can tell a healthy server from
 	// a missing metric.
 	faults := dg.currentFaults(s)
-	replica := map[api.QueueCause]float64{api.CauseDestinationFailing: 0}
-	for cause := api.CauseHighFailureRate; cause <= api.CauseDiagnosisIncomplete; cause++ {
-		replica[cause] = 0
+	replica := map[api.QueueCause]float64{}
+	for _, cause := range api.Causes() {
+		if cause.Alerts() {
+			replica[cause] = 0
+		}
 	}
 	if !s.complete {
 		replica[api.CauseDiagnosisIncomplete] = 1
@@ -256,7 +259,7 @@ func (dg *Diagnoser) problemsByLabel(s *shared) map[string]map[api.QueueCause]fl
 	}
 	for name := range unlisted {
 		if name != "" {
-			queues = append(queues, CountedQueue{Queue: &storage.Queue{Name: name}})
+			queues = append(queues, counts.Queue{Queue: &storage.Queue{Name: name}})
 		}
 	}
 	all := slices.DeleteFunc(dg.diagnoseAll(queues, s, faults), func(q DiagnosedQueue) bool { return len(q.causes) == 0 })

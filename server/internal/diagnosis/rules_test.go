@@ -9,6 +9,7 @@ import (
 
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/catalog"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
 	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -28,7 +29,7 @@ func TestM6BacklogDuringAClaim(t *testing.T) {
 
 func TestM9RulesAdaptToTheTraffic(t *testing.T) {
 	// Each character is 15 seconds of history.
-	points := map[rune]HistoryPoint{
+	points := map[rune]history.Point{
 		'.': {}, 'o': {Completed: 1}, 'O': {Completed: 100}, 'x': {Failed: 1}, 'X': {Failed: 100}, 'm': {Failed: 1, Completed: 1},
 		'f': {Failed: 5, Completed: 100}, 'd': {Failed: 1, Dead: 1}, 'l': {Lost: 1, Completed: 100},
 		'+': {Enqueued: 120, Completed: 100}, '~': {Enqueued: 101, Completed: 100}, 'r': {Released: 50}, 's': {Released: 50, Completed: 10},
@@ -63,7 +64,7 @@ func TestM9RulesAdaptToTheTraffic(t *testing.T) {
 		{name: "a backlog that is about steady", history: strings.Repeat("~", 14), blocked: true},
 		{name: "a burst of arrivals", history: "OOOOOO+++OOOOO", blocked: true},
 	} {
-		d := diagnosis{delayed: tc.delayed, blocked: tc.blocked, undelayed: 1000, recent: History{Start: time.Unix(0, 0), Step: history.Step}}
+		d := diagnosis{delayed: tc.delayed, blocked: tc.blocked, undelayed: 1000, recent: history.Series{Start: time.Unix(0, 0), Step: history.Step}}
 		for _, c := range tc.history {
 			d.recent.Points = append(d.recent.Points, points[c])
 		}
@@ -99,8 +100,8 @@ func TestM9CountsShowWhyMessagesWait(t *testing.T) {
 	} {
 		in := Diagnoser{now: time.Now, catalog: &catalog.Catalog{}}
 		tc.stats.AsOf, tc.settings.DefaultLease = now, 10*time.Second
-		q := CountedQueue{Queue: &storage.Queue{Name: "q", QueueSettings: tc.settings}, Stats: tc.stats}
-		got := in.diagnoseAll([]CountedQueue{q}, &shared{complete: true}, nil)[0]
+		q := counts.Queue{Queue: &storage.Queue{Name: "q", QueueSettings: tc.settings}, Stats: tc.stats}
+		got := in.diagnoseAll([]counts.Queue{q}, &shared{complete: true}, nil)[0]
 		require.Equal(t, tc.causes, got.causes, i)
 		require.Equal(t, tc.urgency, got.Urgency, i)
 	}

@@ -9,11 +9,9 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker/presence"
 	"github.com/queuebox/queuebox/server/internal/catalog/counts"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
-
-// CountedQueue is a queue and its latest message counts.
-type CountedQueue = counts.Queue
 
 // CountedQueues returns every queue that the caller may observe, in no particular order. The counts
 // are those of the Prometheus gauges. With 10,000 queues, refreshing them all takes minutes.
@@ -44,7 +42,7 @@ func (dg *Diagnoser) QueuesInUse(ctx context.Context, c access.Caller) (_ []stri
 
 // QueueStatus is the result of [Diagnoser.QueueStatus].
 type QueueStatus struct {
-	CountedQueue
+	counts.Queue
 	QueueExplanation
 
 	// Workers has at most 1,000 elements.
@@ -56,7 +54,7 @@ type QueueStatus struct {
 	// Groups lists the largest groups, largest first.
 	Groups []Group
 	// Recent covers the last 15 minutes. It has no points if it could not be read.
-	Recent History
+	Recent history.Series
 }
 
 // QueueStatus returns a queue's counts, findings and workers from one sample of its messages. It
@@ -75,7 +73,7 @@ func (dg *Diagnoser) QueueStatus(ctx context.Context, c access.Caller, queue str
 	if err != nil {
 		return s, err
 	}
-	s.Queue = &q
+	s.Queue.Queue = &q
 	q.Name = queue
 	if q.ID == 0 {
 		err = dg.db.Clock.Fill(ctx, &s.Now)
@@ -89,14 +87,14 @@ func (dg *Diagnoser) QueueStatus(ctx context.Context, c access.Caller, queue str
 
 // examine fills in the status of an existing queue.
 func (dg *Diagnoser) examine(ctx context.Context, s *QueueStatus, view presence.View) (err error) {
-	if s.Stats, err = dg.catalog.Counts.Recount(ctx, *s.Queue); err != nil {
+	if s.Stats, err = dg.catalog.Counts.Recount(ctx, *s.Queue.Queue); err != nil {
 		return err
 	}
 	sample, err := dg.sampleFront(ctx, s.ID, &s.Stats)
 	if err != nil {
 		return err
 	}
-	d, err := dg.diagnose(ctx, *s.Queue, &sample)
+	d, err := dg.diagnose(ctx, *s.Queue.Queue, &sample)
 	if err != nil {
 		return err
 	}

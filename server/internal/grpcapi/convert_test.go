@@ -65,5 +65,5 @@ func TestCausesHaveTheNamesOfTheAPI(t *testing.T) {
 	for number, name := range queueboxv1.QueueCause_name {
 		require.Equal(t, name, "QUEUE_CAUSE_"+strings.ToUpper(api.QueueCause(number).String()))
 	}
-	require.Len(t, queueboxv1.QueueCause_name, int(api.CauseRepeatedReleases)+1, "if a new cause has an alert, problemsByLabel must always export it")
+	require.Len(t, api.Causes(), len(queueboxv1.QueueCause_name)-1)
 }

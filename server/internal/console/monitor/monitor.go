@@ -18,6 +18,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -39,7 +40,7 @@ type Monitor struct {
 
 	summaries   costcache.Cache[queueKey, QueueSummary]
 	deadLetters costcache.Cache[queueKey, DeadLetters]
-	histories   costcache.Cache[historyKey, diagnosis.History]
+	histories   costcache.Cache[historyKey, history.Series]
 	ranking     costcache.Cache[struct{}, ranking]
 	loads       chan struct{} // semaphore for maxLoads
 }
@@ -60,7 +61,7 @@ func New(ac *access.Control, a *admin.Admin, dg *diagnosis.Diagnoser, recovered 
 	m.deadLetters = costcache.Cache[queueKey, DeadLetters]{
 		Load: m.loadDeadLetters, MinTTL: 2 * minTTL, RowTTL: 2 * time.Millisecond, Now: now, Recovered: recovered,
 	}
-	m.histories = costcache.Cache[historyKey, diagnosis.History]{Load: m.loadHistory, MinTTL: 2 * minTTL, Now: now, Recovered: recovered}
+	m.histories = costcache.Cache[historyKey, history.Series]{Load: m.loadHistory, MinTTL: 2 * minTTL, Now: now, Recovered: recovered}
 	m.ranking = costcache.Cache[struct{}, ranking]{Load: m.rank, MinTTL: minTTL, RowTTL: time.Millisecond, Now: now, Recovered: recovered}
 	return m
 }
@@ -88,7 +89,7 @@ type QueueSummary struct {
 	// Groups lists up to five groups, largest first.
 	Groups []diagnosis.Group
 	// Recent is the history of the last 15 minutes. It has no points if it is not available.
-	Recent diagnosis.History
+	Recent history.Series
 }
 
 // HasProblem reports whether any of s.Findings is a problem.
@@ -164,17 +165,17 @@ type historyKey struct {
 
 // History returns the last span of a queue's history. The result has no points if the history
 // cannot be read within a second. Callers must not modify it, and must use only a few spans.
-func (m *Monitor) History(ctx context.Context, c access.Caller, queue string, span time.Duration) (diagnosis.History, error) {
+func (m *Monitor) History(ctx context.Context, c access.Caller, queue string, span time.Duration) (history.Series, error) {
 	q, err := m.admin.GetQueue(ctx, c, queue)
 	if err != nil {
-		return diagnosis.History{}, err
+		return history.Series{}, err
 	}
 	key := historyKey{queueKey{q.ID, q.Name}, span}
 	_, _ = m.histories.Recent(ctx, key) // the rest of a page is useful without the history
 	return m.histories.Peek(key).Value, nil
 }
 
-func (m *Monitor) loadHistory(ctx context.Context, key historyKey) (diagnosis.History, int64, error) {
+func (m *Monitor) loadHistory(ctx context.Context, key historyKey) (history.Series, int64, error) {
 	m.loads <- struct{}{}
 	defer func() { <-m.loads }()
 	h, err := m.diagnoser.QueueHistory(ctx, m.self, key.name, key.span)

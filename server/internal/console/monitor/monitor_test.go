@@ -14,6 +14,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
@@ -156,7 +157,7 @@ func TestM8HistoryCoversTheTimeBeforeTheFirstCall(t *testing.T) {
 		s := h.watch(access.Caller{}, OverviewRequest{}, 4*time.Second).Queues[0]
 		day, err := h.History(t.Context(), access.Caller{}, "q", 24*time.Hour)
 		require.NoError(t, err)
-		for _, sum := range []diagnosis.HistoryPoint{s.Recent.Total(), day.Total()} {
+		for _, sum := range []history.Point{s.Recent.Total(), day.Total()} {
 			require.Equal(t, []int64{30, 1, 29}, []int64{sum.Enqueued, sum.Failed, sum.Backlog})
 			require.Equal(t, "declined", sum.Errors.Top())
 		}

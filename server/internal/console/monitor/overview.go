@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -79,7 +80,7 @@ func (m *Monitor) Overview(ctx context.Context, c access.Caller, r OverviewReque
 	if err != nil {
 		return out, err
 	}
-	var page []*rankedQueue
+	var page []*diagnosis.DiagnosedQueue
 	for _, q := range candidates {
 		if !strings.Contains(q.Name, r.Search) || r.Only != nil && !r.Only[q.Name] || !permitted(q.Name) {
 			continue
@@ -136,26 +137,26 @@ func (o *Overview) add(st *storage.QueueStats, problem bool) {
 
 // candidates returns the queues that the given sort order lists. The caller filters them by name
 // and permission.
-func (m *Monitor) candidates(ctx context.Context, r *ranking, order OverviewOrder) ([]*rankedQueue, error) {
+func (m *Monitor) candidates(ctx context.Context, r *ranking, order OverviewOrder) ([]*diagnosis.DiagnosedQueue, error) {
 	if order != WithWorkers {
 		return r.sorted[order], nil
 	}
 	names, err := m.diagnoser.QueuesInUse(ctx, m.self)
-	queues := map[string]*rankedQueue{}
+	queues := map[string]*diagnosis.DiagnosedQueue{}
 	for _, name := range names {
-		queues[name] = cmp.Or(r.byName[name], &rankedQueue{CountedQueue: diagnosis.CountedQueue{Queue: &storage.Queue{Name: name}}})
+		queues[name] = cmp.Or(r.byName[name], &diagnosis.DiagnosedQueue{Queue: counts.Queue{Queue: &storage.Queue{Name: name}}})
 	}
 	// Also include the queues that have leased messages. A crashed or busy worker may hold leases
 	// without having sent a recent request.
 	for _, q := range r.sorted[WithWorkers] {
 		queues[q.Name] = q
 	}
-	return slices.SortedFunc(maps.Values(queues), func(a, b *rankedQueue) int { return cmp.Compare(a.Name, b.Name) }), err
+	return slices.SortedFunc(maps.Values(queues), func(a, b *diagnosis.DiagnosedQueue) int { return cmp.Compare(a.Name, b.Name) }), err
 }
 
 // summarizePage returns a summary for each queue in page. If a queue has no cached summary yet, the
 // result is a partial summary built from its entry in page.
-func (m *Monitor) summarizePage(ctx context.Context, page []*rankedQueue) ([]QueueSummary, error) {
+func (m *Monitor) summarizePage(ctx context.Context, page []*diagnosis.DiagnosedQueue) ([]QueueSummary, error) {
 	keys := make([]queueKey, len(page))
 	for i, q := range page {
 		keys[i] = queueKey{q.ID, q.Name}
@@ -172,42 +173,38 @@ func (m *Monitor) summarizePage(ctx context.Context, page []*rankedQueue) ([]Que
 
 // ranking holds the counts of all queues, sorted for each OverviewOrder. It is immutable.
 type ranking struct {
-	sorted  map[OverviewOrder][]*rankedQueue
-	byName  map[string]*rankedQueue
+	sorted  map[OverviewOrder][]*diagnosis.DiagnosedQueue
+	byName  map[string]*diagnosis.DiagnosedQueue
 	refused map[string]int64
 }
-
-// rankedQueue has the urgency that counts, history and faults show. The findings in the queue's
-// QueueSummary take precedence, because they also come from its messages and workers.
-type rankedQueue = diagnosis.DiagnosedQueue
 
 // rank loads the only entry of m.ranking.
 func (m *Monitor) rank(ctx context.Context, _ struct{}) (r ranking, _ int64, err error) {
 	if r.refused, err = m.admin.RefusedCounts(ctx, m.self); err != nil { // also updates them for the diagnosis
 		return r, 0, err
 	}
-	counts, err := m.diagnoser.CountedQueues(ctx, m.self)
+	queues, err := m.diagnoser.CountedQueues(ctx, m.self)
 	if err != nil {
 		return r, 0, err
 	}
-	all := make([]*rankedQueue, len(counts))
-	r.byName = make(map[string]*rankedQueue, len(counts))
-	for i := range counts {
-		all[i] = &counts[i]
+	all := make([]*diagnosis.DiagnosedQueue, len(queues))
+	r.byName = make(map[string]*diagnosis.DiagnosedQueue, len(queues))
+	for i := range queues {
+		all[i] = &queues[i]
 		r.byName[all[i].Name] = all[i]
 	}
-	slices.SortFunc(all, func(a, b *rankedQueue) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(all, func(a, b *diagnosis.DiagnosedQueue) int { return cmp.Compare(a.Name, b.Name) })
 	// descending returns the queues for which count(q) >= least, highest count first.
-	descending := func(least int64, count func(*rankedQueue) int64) []*rankedQueue {
-		list := slices.DeleteFunc(slices.Clone(all), func(q *rankedQueue) bool { return count(q) < least })
-		slices.SortStableFunc(list, func(a, b *rankedQueue) int { return cmp.Compare(count(b), count(a)) })
+	descending := func(least int64, count func(*diagnosis.DiagnosedQueue) int64) []*diagnosis.DiagnosedQueue {
+		list := slices.DeleteFunc(slices.Clone(all), func(q *diagnosis.DiagnosedQueue) bool { return count(q) < least })
+		slices.SortStableFunc(list, func(a, b *diagnosis.DiagnosedQueue) int { return cmp.Compare(count(b), count(a)) })
 		return list
 	}
-	r.sorted = map[OverviewOrder][]*rankedQueue{
-		LargestFirst:  descending(0, func(q *rankedQueue) int64 { return q.Stats.Live() }),
-		MostDeadFirst: descending(1, func(q *rankedQueue) int64 { return q.Stats.Dead }),
-		WithWorkers:   descending(1, func(q *rankedQueue) int64 { return q.Stats.Leased }),
-		ProblemsFirst: slices.SortedStableFunc(slices.Values(all), func(a, b *rankedQueue) int { return cmp.Compare(b.Urgency, a.Urgency) }),
+	r.sorted = map[OverviewOrder][]*diagnosis.DiagnosedQueue{
+		LargestFirst:  descending(0, func(q *diagnosis.DiagnosedQueue) int64 { return q.Stats.Live() }),
+		MostDeadFirst: descending(1, func(q *diagnosis.DiagnosedQueue) int64 { return q.Stats.Dead }),
+		WithWorkers:   descending(1, func(q *diagnosis.DiagnosedQueue) int64 { return q.Stats.Leased }),
+		ProblemsFirst: slices.SortedStableFunc(slices.Values(all), func(a, b *diagnosis.DiagnosedQueue) int { return cmp.Compare(b.Urgency, a.Urgency) }),
 	}
 	return r, int64(len(all)), nil
 }
