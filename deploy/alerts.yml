@@ -123,8 +123,16 @@ groups:
           summary: The configuration of queue {{ $labels.queue }} is inconsistent.
           runbook: docs/guides/runbooks.md#queueboxconfigmismatch
 
+      - alert: QueueBoxBlockedByDeadLetter
+        expr: max by (job, queue) (queuebox_problem{cause=~"key_blocked_by_dead|waiting_for_group"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A dead letter holds up other messages in queue {{ $labels.queue }}.
+          runbook: docs/guides/runbooks.md#queueboxblockedbydeadletter
+
       - alert: QueueBoxDiagnosisIncomplete
-        expr: queuebox_problem{cause="diagnosis_incomplete"} > 0
+        expr: max by (job, instance) (queuebox_problem{cause="diagnosis_incomplete"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -63,6 +63,7 @@ func TestM5M6CLIExplainsStuckQueues(t *testing.T) {
 		await("workers list", fmt.Sprintf(`hung +w-hung +0 +1 .*\nidle +w-idle +3 +0 +connected +\S*/%d +- +127.0.0.1:\d+ +grpc-go/`, b.Pid()))
 		b.Kill()
 
+		await("explain", "unserved: no workers") // a short wait is no problem
 		problems := await("explain", `hung: long running\n  Message `+hung+` has been running for \S+ on worker "w-hung"`)
 		for _, want := range []string{
 			"paused: paused", "unserved: no workers", "hung: key blocked by running", "dead: key blocked by dead",
@@ -81,6 +82,7 @@ func TestM5M6CLIExplainsStuckQueues(t *testing.T) {
 			cli(strings.TrimPrefix(command, "$ queuebox-server"))
 		}
 		await("workers list", `USER AGENT\n$`)
-		require.Equal(t, 5, strings.Count(cli("explain"), ": no workers\n"))
+		problems = await("explain", `(?s)(: no workers\n.*){5}`)
+		require.Equal(t, 5, strings.Count(problems, ": no workers\n"))
 	})
 }

@@ -100,8 +100,7 @@ type AdminServiceClient interface {
 	ListMessages(ctx context.Context, in *ListMessagesRequest, opts ...grpc.CallOption) (*ListMessagesResponse, error)
 	// ExplainMessage reports whether a message is claimable and, if not, why.
 	ExplainMessage(ctx context.Context, in *ExplainMessageRequest, opts ...grpc.CallOption) (*ExplainMessageResponse, error)
-	// ExplainQueue reports why a queue's messages are waiting and what to do about it. Like
-	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers. It fails
+	// ExplainQueue reports why a queue's messages are waiting and what to do about it. It fails
 	// with QUEUE_NOT_FOUND if the queue does not exist and has no refused messages.
 	ExplainQueue(ctx context.Context, in *ExplainQueueRequest, opts ...grpc.CallOption) (*ExplainQueueResponse, error)
 	// ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
@@ -526,8 +525,7 @@ type AdminServiceServer interface {
 	ListMessages(context.Context, *ListMessagesRequest) (*ListMessagesResponse, error)
 	// ExplainMessage reports whether a message is claimable and, if not, why.
 	ExplainMessage(context.Context, *ExplainMessageRequest) (*ExplainMessageResponse, error)
-	// ExplainQueue reports why a queue's messages are waiting and what to do about it. Like
-	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers. It fails
+	// ExplainQueue reports why a queue's messages are waiting and what to do about it. It fails
 	// with QUEUE_NOT_FOUND if the queue does not exist and has no refused messages.
 	ExplainQueue(context.Context, *ExplainQueueRequest) (*ExplainQueueResponse, error)
 	// ListWorkers returns a page of the workers of all replicas. Replicas report their workers only

@@ -55,7 +55,8 @@ func toneOf(f *diagnosis.QueueFinding) string {
 		return "warn" // an operator chose this state
 	case f.Problem:
 		return "bad"
-	case f.Cause == api.CauseEmpty, f.Cause == api.CauseOnlyDelayed, f.Cause == api.CauseKeyBlockedByDelayed, f.Cause == api.CauseRepeatedReleases:
+	case f.Cause == api.CauseEmpty, f.Cause == api.CauseOnlyDelayed, f.Cause == api.CauseKeyBlockedByDelayed, f.Cause == api.CauseRepeatedReleases,
+		f.Cause == api.CauseNoWorkers:
 		return "neutral"
 	default:
 		return "good"

@@ -3,7 +3,6 @@
 package diagnosis
 
 import (
-	"context"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/costcache"
@@ -44,25 +43,22 @@ type Diagnoser struct {
 	history *history.Recorder
 	faults  *fault.Table
 
-	// recentHistory holds the last 15 minutes of all queues. A load runs up to three statements.
-	recentHistory *store.Cache[struct{}, *history.Snapshot]
-	// remoteWorkers and remoteFaults hold what the other replicas have reported.
+	// shared holds the history and the faults of all replicas. A load runs up to four statements.
+	shared *costcache.Cache[struct{}, shared]
+	// remoteWorkers holds the workers that the other replicas have reported.
 	remoteWorkers *store.Cache[struct{}, presence.View]
-	remoteFaults  *store.Cache[struct{}, []fault.Record]
 	groups        *groupCache
-	problems      problemState
+	verdicts      verdicts
 }
 
 // New returns a Diagnoser, and adds the gauges of the queues to m.
 func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *broker.Broker, a *admin.Admin, m *telemetry.Metrics, h *history.Recorder, faults *fault.Table) *Diagnoser {
 	dg := &Diagnoser{cfg: cfg, now: cfg.Now, db: db, access: ac, catalog: cat, broker: b, admin: a, history: h, faults: faults}
-	dg.recentHistory = store.NewCache(cfg.Now, recentHistoryTTL, store.StatementTimeout, func(ctx context.Context, _ struct{}) (*history.Snapshot, error) {
-		return h.Recent(ctx)
-	})
+	dg.shared = &costcache.Cache[struct{}, shared]{Load: dg.loadShared, MinTTL: sharedTTL, Now: cfg.Now, Recovered: m.Recovered}
 	dg.remoteWorkers = store.NewCache(cfg.Now, remoteWorkersTTL, store.StatementTimeout, dg.collectWorkers)
-	dg.remoteFaults = store.NewCache(cfg.Now, time.Second, store.StatementTimeout, faults.Read)
 	dg.groups = &groupCache{Load: dg.countGroups, MinTTL: time.Second / 2, Now: cfg.Now, Recovered: m.Recovered}
-	dg.problems.shared = costcache.Cache[struct{}, shared]{Load: dg.loadShared, MinTTL: time.Second, Now: cfg.Now, Recovered: m.Recovered}
+	dg.verdicts.byQueue = map[int64]verdict{}
+	cat.Counts.Surveyed = dg.examineSuspects
 	m.Add(newQueueGauges(dg))
 	return dg
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -20,6 +21,10 @@ import (
 // NormalWait is how long a message may wait for a worker, or for an earlier message with its
 // ordering key, before ExplainQueue reports a problem.
 const NormalWait = 10 * time.Second
+
+// claimSpan is how long a claim or a settlement shows that a queue has workers. It exceeds the time
+// that other replicas take to write their history.
+const claimSpan = 20 * time.Second
 
 // QueueFinding is one observation about a queue, usually a reason why its messages are waiting.
 type QueueFinding struct {
@@ -44,9 +49,8 @@ type QueueExplanation struct {
 	Now      time.Time
 }
 
-// ExplainQueue reports why a queue's messages are waiting. If messages are ready, it may wait about
-// 2 seconds for the other replicas to report their workers. It fails with [api.ReasonQueueNotFound] if
-// the queue does not exist and has no refused messages.
+// ExplainQueue reports why a queue's messages are waiting. It fails with [api.ReasonQueueNotFound]
+// if the queue does not exist and has no refused messages.
 func (dg *Diagnoser) ExplainQueue(ctx context.Context, c access.Caller, queue string) (_ QueueExplanation, err error) {
 	defer api.WrapError(ctx, &err)
 	if ctx, err = dg.access.Begin(ctx, &c, access.ActExplainQueue); err != nil {
@@ -59,24 +63,34 @@ func (dg *Diagnoser) ExplainQueue(ctx context.Context, c access.Caller, queue st
 	if err != nil {
 		return QueueExplanation{}, err
 	}
-	sample, err := dg.sample(ctx, q.ID, sampleKeys)
+	d, err := dg.diagnose(ctx, q, dg.access.ObservesAll(&c))
 	if err != nil {
 		return QueueExplanation{}, err
 	}
-	d, err := dg.diagnose(ctx, q, &sample)
-	if err != nil {
-		return QueueExplanation{}, err
-	}
-	d.details = dg.access.ObservesAll(&c)
-	return d.explain(), nil
+	return d.explanation(), nil
 }
 
-// diagnose gathers the facts that explain why the messages of q are waiting, starting from the
-// given sample of messages. Where relevant, it adds the queue's workers, limits and size.
-func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, sample *storage.QueueSample) (d *diagnosis, err error) {
-	d = &diagnosis{QueueSample: *sample, queue: q}
-	if d.Ready > 0 && !q.Paused {
-		err = dg.readWorkersAndLimits(ctx, d)
+// diagnose finds out why the messages of q are waiting, and remembers its problems. It serves
+// ExplainQueue, the console and the metrics. A scrape must write nothing, so diagnose cannot ask the
+// other replicas for their workers (M5). If details is set, the findings include Fault.Detail.
+func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, details bool) (*diagnosis, error) {
+	s, err := dg.currentShared(ctx)
+	if err != nil {
+		return nil, err
+	}
+	faults := dg.currentFaults(&s)
+	d := &diagnosis{
+		queue:      q,
+		sampled:    dg.now(),
+		faults:     slices.Concat(faults[q.Name], faults[""]),
+		details:    details,
+		history:    s.history,
+		recent:     s.recent(q.ID),
+		incomplete: !s.complete,
+	}
+	d.QueueSample, err = dg.sample(ctx, q.ID, sampleKeys)
+	if err == nil {
+		err = dg.findLimits(ctx, d)
 	}
 	if err == nil && q.MaxMessages > 0 {
 		d.size, err = dg.catalog.Counts.Size(ctx, q.ID)
@@ -93,24 +107,18 @@ func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, sample *stor
 	if err == nil {
 		err = dg.findHealth(ctx, d)
 	}
-	return d, err
+	if err != nil {
+		return nil, err
+	}
+	d.explain()
+	dg.remember(d)
+	return d, nil
 }
 
-// readWorkersAndLimits stores the queue's workers in d, and records whether the queue has reached
-// its in-flight limit or its rate limit.
-func (dg *Diagnoser) readWorkersAndLimits(ctx context.Context, d *diagnosis) error {
-	began := dg.now()
+// findLimits records whether the queue has reached its in-flight limit or its rate limit.
+func (dg *Diagnoser) findLimits(ctx context.Context, d *diagnosis) error {
 	q := &d.queue
-	view, err := dg.workerView(ctx, q.Name)
-	if err == nil && dg.now().Sub(began) > remoteWorkersTTL {
-		d.QueueSample, err = dg.sample(ctx, q.ID, sampleKeys) // workerView was slow, so the sample may be stale
-	}
-	if err != nil {
-		return err
-	}
-	d.workers = mergeWorkers(q.Name, view.Queues[q.Name], d.Leased, d.Now)
-	d.warnings = view.Warnings
-	if d.Ready == 0 || q.MaxInFlight == 0 && q.MaxClaimsPerSecond == 0 {
+	if d.Ready == 0 || q.Paused || q.MaxInFlight == 0 && q.MaxClaimsPerSecond == 0 {
 		return nil
 	}
 	call, cancel := dg.db.Statement(ctx)
@@ -124,12 +132,49 @@ func (dg *Diagnoser) readWorkersAndLimits(ctx context.Context, d *diagnosis) err
 	return err
 }
 
+// findHealth adds to d what the rules of the history need to know about the messages.
+func (dg *Diagnoser) findHealth(ctx context.Context, d *diagnosis) error {
+	d.delayed = !d.NextDelayed.ReadyTime.IsZero()
+	d.blocked = len(d.Keys) > 0 || slices.ContainsFunc(d.groups, func(g Group) bool { return g.Waiting > 0 })
+	if _, ok := growth(d.recent); ok {
+		st, err := dg.catalog.Counts.Recount(ctx, d.queue)
+		d.undelayed = st.Live() - st.Delayed
+		if err != nil || st.AsOf.IsZero() {
+			d.undelayed = math.MaxInt64 // a backlog may be too large to count
+		}
+	}
+	call, cancel := dg.db.Statement(ctx)
+	defer cancel()
+	if lost := d.recent.Last(maxGap).Total().LastLost; lost != 0 && d.Ready > 0 {
+		page, _ := dg.db.ListMessages(call, storage.ListMessagesParams{QueueID: d.queue.ID, Before: lost + 1, Limit: 1}) // the name is optional
+		if ms := page.Messages; len(ms) > 0 && ms[0].State == storage.StateProcessing && ms[0].LeaseEnd.Before(d.Now) {
+			d.lostBy = ms[0].WorkerID
+		}
+	}
+	if d.history == nil || !d.delayed || d.Ready > 0 || len(d.Leased) > 0 {
+		return ctx.Err()
+	}
+	m, err := dg.db.GetMessage(call, d.NextDelayed.Ref, false)
+	if n := len(m.FailedAttempts) - 1; n >= 0 && !m.FailedAttempts[n].EndTime.Before(m.ClaimTime) { // not released since
+		d.retrying = d.since(m.FailedAttempts[0].EndTime) >= sustained
+		d.retryError = m.FailedAttempts[n].Error
+		if d.retrying && n == 0 { // one failed attempt of one message is not a failure rate
+			st, countErr := dg.catalog.Counts.Recount(ctx, d.queue)
+			d.retrying = countErr != nil || st.Delayed > 1
+		}
+	}
+	if errors.Is(err, storage.ErrMessageNotFound) {
+		return nil
+	}
+	return err
+}
+
 // diagnosis holds the facts about a queue and the findings derived from them.
 type diagnosis struct {
 	storage.QueueSample
 
 	queue                    storage.Queue
-	workers                  []WorkerInfo
+	sampled                  time.Time // the local time of the sample
 	groups                   []Group
 	inFlightLimit, rateLimit bool
 	size                     int64 // unfinished messages; set only if the queue has MaxMessages
@@ -139,10 +184,11 @@ type diagnosis struct {
 	rejected                 QueueFinding // set if the queue's sources have rejected events
 	keepsRejected            bool         // the queue is the one that keeps those events
 
-	recent           history.Series // has no points if the queue has no history, or it could not be read
-	incomplete       bool           // the history or the other replicas' faults could not be read
-	delayed, blocked bool           // some messages wait for a time, or for an ordering key or a group
-	undelayed        int64          // unfinished messages that are not delayed; may be unset unless their number grows
+	history          *history.Snapshot // nil if it could not be read
+	recent           history.Series    // has no points if the queue has no history, or it could not be read
+	incomplete       bool              // the history or the other replicas' faults could not be read
+	delayed, blocked bool              // some messages wait for a time, or for an ordering key or a group
+	undelayed        int64             // unfinished messages that are not delayed; may be unset unless their number grows
 	// retrying reports that all messages are delayed, and that one has long been failing.
 	retrying   bool
 	retryError string
@@ -152,12 +198,16 @@ type diagnosis struct {
 	warnings        []string
 }
 
-func (d *diagnosis) explain() QueueExplanation {
+// explain derives the findings from the facts. A rule that reports a problem needs a matching
+// condition in [suspect].
+func (d *diagnosis) explain() {
 	switch {
 	case d.keepsRejected && d.rejected.Problem:
 		// The messages wait for a replay, not for a worker. The problem is that of the source's queue.
 		d.rejected.Problem = false
-		return QueueExplanation{Findings: []QueueFinding{d.rejected}, Now: d.Now}
+		d.notes = append(d.notes, d.rejected)
+		d.explainFaults(d.queue.Name)
+		return
 	case d.keepsRejected:
 		d.recent = history.Series{} // the failures of earlier replays are over
 	case d.rejected.Problem:
@@ -200,6 +250,9 @@ func (d *diagnosis) explain() QueueExplanation {
 	if d.MoreKeys {
 		d.warnings = append(d.warnings, fmt.Sprintf("only the first %d ordering keys of queue %q were checked", sampleKeys, d.queue.Name))
 	}
+}
+
+func (d *diagnosis) explanation() QueueExplanation {
 	return QueueExplanation{Findings: slices.Concat(d.problems, d.notes), Warnings: d.warnings, Now: d.Now}
 }
 
@@ -239,52 +292,54 @@ func (d *diagnosis) explainAttempts() {
 	d.add(f, "%s %s If the worker is hung, revoke its claim.", running, limit)
 }
 
-// explainBacklog reports why ready messages have not been claimed.
+// explainBacklog reports why ready messages have not been claimed. Leases and recent history show
+// whether the queue has workers. A short wait is no problem, because a claim may be on its way.
 func (d *diagnosis) explainBacklog() {
-	var (
-		free      int64
-		connected bool
-		lastSeen  time.Time
-	)
-	for _, w := range d.workers {
-		free += w.FreeSlots
-		connected = connected || w.Connected
-		lastSeen = api.Later(lastSeen, w.LastSeen)
-	}
 	q := &d.queue
 	wait := d.since(d.OldestReady.ReadyTime)
 	backlog := fmt.Sprintf("The queue has %s, and the oldest has waited %v.", d.readyText(), wait)
 	late := wait > NormalWait
-	// Even a queue that is throttled by its in-flight or rate limit is briefly below the limit
-	// before each claim. One check of the limit can therefore miss the throttling. Also treat the
-	// queue as throttled if messages wait too long while workers are asking for more.
-	throttled := late && free > 0
-	f := QueueFinding{Problem: true, Command: d.command("workers list")}
+	sum := d.recent.Last(claimSpan).Total()
+	served := len(d.Leased) > 0 || sum.Claimed+sum.Completed+sum.Failed > 0
+	f := QueueFinding{Problem: late}
 	switch {
-	case len(d.workers) == 0:
-		f.Cause = api.CauseNoWorkers
-		f.Command = "queuebox-server workers list"
-		d.add(f, "%s No worker was found. Start one, or check which queue the workers use.", backlog)
-	case !connected && len(d.Leased) == 0 && d.since(lastSeen) > NormalWait:
-		f.Cause = api.CauseNoWorkers
-		d.add(f, "%s No worker has asked for a message in the last %v.", backlog, d.since(lastSeen))
-	case d.inFlightLimit, throttled && !d.rateLimit && q.MaxInFlight > 0 && int64(len(d.Leased))+free > int64(q.MaxInFlight):
+	case d.inFlightLimit, late && served && !d.rateLimit && d.nearInFlightLimit():
 		f.Cause = api.CauseInFlightLimit
 		f.Command = d.raise("max-in-flight", 2*int64(q.MaxInFlight))
 		d.add(f, "%s Claims are limited by max_in_flight (%d).", backlog, q.MaxInFlight)
-	case d.rateLimit, throttled && q.MaxClaimsPerSecond > 0:
+	case d.rateLimit, late && served && d.nearRateLimit():
 		f.Cause = api.CauseRateLimit
 		f.Command = d.raise("max-claims-per-second", 2*q.MaxClaimsPerSecond)
 		d.add(f, "%s Claims are limited by max_claims_per_second (%v).", backlog, q.MaxClaimsPerSecond)
-	case free == 0 && len(d.Leased) > 0:
+	case !served:
+		f.Cause = api.CauseNoWorkers
+		f.Command = "queuebox-server workers list"
+		d.add(f, "%s No worker has claimed a message recently. Start one, or check which queue the workers use.", backlog)
+	case late && len(d.Leased) > 0:
 		busy, running := d.attempt(api.CauseWorkersBusy, &d.Leased[0])
-		busy.Problem = late
-		busy.Command = f.Command
+		busy.Problem = true
+		busy.Command = d.command("workers list")
 		d.add(busy, "%s All workers are busy. %s Add workers or raise their concurrency.", backlog, running)
 	case late:
 		f.Cause = api.CauseWorkersBusy
+		f.Command = d.command("workers list")
 		d.add(f, "%s The workers are not keeping up. Add workers or raise their concurrency.", backlog)
 	}
+}
+
+// nearInFlightLimit reports whether the queue is within a tenth of its in-flight limit. Even a
+// throttled queue is below its limit just before each claim, so one exact check can miss it. At
+// that moment, a queue with a limit of 1 has no lease at all.
+func (d *diagnosis) nearInFlightLimit() bool {
+	limit := int(d.queue.MaxInFlight)
+	return limit == 1 || limit > 0 && len(d.Leased) >= limit-limit/10
+}
+
+// nearRateLimit reports whether the recent claims came within a fifth of the queue's rate limit.
+func (d *diagnosis) nearRateLimit() bool {
+	h := d.recent.Written().Last(claimSpan)
+	allowed := d.queue.MaxClaimsPerSecond * length(h).Seconds()
+	return allowed > 0 && float64(h.Total().Claimed) >= 0.8*allowed
 }
 
 // explainKeys reports blocked ordering keys. It adds at most three findings: one each for keys

@@ -26,26 +26,26 @@ func TestM6ExplainQueue(t *testing.T) {
 			messages []storage.NewMessage
 			claim    bool           // worker "w" claims one message
 			settle   storage.Action // and settles it
-			// The cause at first, and the problem after 15 seconds, if any.
+			// The cause at first, and the problem after 45 seconds, if any.
 			cause, problem api.QueueCause
-			text, command  string // patterns for the finding after 15 seconds
+			text, command  string // patterns for the finding after 45 seconds
 		}{
 			{queue: "empty", cause: api.CauseEmpty},
-			{queue: "healthy", messages: []storage.NewMessage{plain}, claim: true, cause: api.CauseHealthy, text: `running for 17s on worker "w"`},
-			{queue: "delayed", messages: []storage.NewMessage{{Delay: time.Minute}}, cause: api.CauseOnlyDelayed, text: "ready in 43s"},
+			{queue: "healthy", messages: []storage.NewMessage{plain}, claim: true, cause: api.CauseHealthy, text: `running for 45s on worker "w"`},
+			{queue: "delayed", messages: []storage.NewMessage{{Delay: time.Minute}}, cause: api.CauseOnlyDelayed, text: "ready in 15s"},
 			{
 				queue: "-it's $(x)", settings: settings{Paused: true}, messages: []storage.NewMessage{plain},
 				cause: api.CausePaused, problem: api.CausePaused, command: `^\Qqueuebox-server queues resume -- '-it'\''s $(x)'\E$`,
 			},
-			{queue: "unserved", messages: []storage.NewMessage{plain, plain}, cause: api.CauseNoWorkers, problem: api.CauseNoWorkers, text: "2 ready messages.*No worker was found"},
+			{queue: "unserved", messages: []storage.NewMessage{plain, plain}, cause: api.CauseNoWorkers, problem: api.CauseNoWorkers, text: "2 ready messages.*No worker has claimed"},
 			{
 				queue: "abandoned", messages: []storage.NewMessage{plain, plain}, claim: true, settle: storage.ActionComplete,
-				cause: api.CauseHealthy, problem: api.CauseNoWorkers, text: "in the last 17s",
+				cause: api.CauseNoWorkers, problem: api.CauseNoWorkers, text: "waited 45s",
 			},
-			{queue: "busy", messages: []storage.NewMessage{plain, plain}, claim: true, cause: api.CauseWorkersBusy, problem: api.CauseWorkersBusy, text: "All workers are busy"},
+			{queue: "busy", messages: []storage.NewMessage{plain, plain}, claim: true, cause: api.CauseHealthy, problem: api.CauseWorkersBusy, text: "All workers are busy"},
 			{
 				queue: "hung", settings: settings{DefaultLease: 5 * time.Second}, messages: []storage.NewMessage{plain}, claim: true,
-				cause: api.CauseHealthy, problem: api.CauseLongRunning, text: `running for 17s on worker "w"`, command: `messages revoke hung m\w+$`,
+				cause: api.CauseHealthy, problem: api.CauseLongRunning, text: `running for 45s on worker "w"`, command: `messages revoke hung m\w+$`,
 			},
 			{
 				queue: "running-head", messages: []storage.NewMessage{keyed, keyed}, claim: true,
@@ -53,7 +53,7 @@ func TestM6ExplainQueue(t *testing.T) {
 			},
 			{
 				queue: "delayed-head", messages: []storage.NewMessage{{OrderingKey: "k", Delay: time.Minute}, keyed},
-				cause: api.CauseKeyBlockedByDelayed, problem: api.CauseKeyBlockedByDelayed, text: "ready in 43s",
+				cause: api.CauseKeyBlockedByDelayed, problem: api.CauseKeyBlockedByDelayed, text: "ready in 15s",
 			},
 			{
 				queue: "dead-head", settings: settings{Ordering: storage.OrderingBlockOnDead}, messages: []storage.NewMessage{keyed, keyed},
@@ -93,8 +93,8 @@ func TestM6ExplainQueue(t *testing.T) {
 		for _, tc := range cases {
 			require.Equal(t, tc.cause, finding(tc.queue).Cause, tc.queue)
 		}
-		require.False(t, finding("busy").Problem || finding("running-head").Problem, "a short wait is normal")
-		time.Sleep(15 * time.Second)
+		require.False(t, finding("unserved").Problem || finding("in-flight").Problem || finding("running-head").Problem, "a short wait is normal")
+		time.Sleep(45 * time.Second)
 		for _, tc := range cases {
 			f := finding(tc.queue)
 			require.Equal(t, tc.problem != 0, f.Problem, tc.queue)
@@ -103,6 +103,7 @@ func TestM6ExplainQueue(t *testing.T) {
 			require.Regexp(t, tc.command, f.Command)
 		}
 		require.Zero(t, a.Store.Calls(faults.QueueStats), "counting would read every message")
+		require.Zero(t, a.Store.Calls(faults.PutRecord), "the other replicas are not asked for their workers")
 		_, err := a.ExplainQueue(t.Context(), access.Caller{}, "missing")
 		_ = replicatest.RequireReason(t, err, api.ReasonQueueNotFound)
 	})

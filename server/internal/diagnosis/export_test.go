@@ -1,6 +1,7 @@
 package diagnosis
 
 const (
+	MaxExamined      = maxExamined
 	SampleRows       = sampleRows
 	WorkerPageQueues = workerPageQueues
 )

@@ -1,6 +1,7 @@
 package diagnosis
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -20,14 +21,14 @@ func (dg *Diagnoser) ListFaults(ctx context.Context, c access.Caller) (_ []fault
 	if ctx, err = dg.access.BeginUnscoped(ctx, &c, access.ActListQueues); err != nil {
 		return nil, err
 	}
-	remote, err := dg.remoteFaults.Get(ctx, struct{}{})
-	all := slices.DeleteFunc(dg.faults.With(remote), func(f fault.Report) bool { return f.Queue != "" && !dg.access.Permits(&c, f.Queue) })
+	s, err := dg.currentShared(ctx)
+	all := slices.DeleteFunc(dg.faults.With(s.faults), func(f fault.Report) bool { return f.Queue != "" && !dg.access.Permits(&c, f.Queue) })
 	for i := range all {
 		if !dg.access.ObservesAll(&c) {
 			all[i].Detail = ""
 		}
 	}
-	return all, err
+	return all, cmp.Or(err, s.faultsErr)
 }
 
 // explainFaults adds a finding for each fault of the named queue, or of a whole replica if the name
@@ -51,6 +52,16 @@ func reportedBy(f *fault.Report) string {
 		names = append(names[:named:named], english.Plural(n, "other", ""))
 	}
 	return fmt.Sprintf("This began %v ago on %s %s.", f.Began.Round(time.Second), english.PluralWord(len(names), "replica", ""), english.WordSeries(names, "and"))
+}
+
+// faultCauses returns the causes of the faults that are problems.
+func faultCauses(faults []fault.Report) (causes []api.QueueCause) {
+	for i := range faults {
+		if !faults[i].Notice {
+			causes = append(causes, faults[i].Cause)
+		}
+	}
+	return causes
 }
 
 // hasFault reports whether the queue has a current fault with the given cause.

@@ -246,7 +246,7 @@ func TestM9UnreadableHistoryOrFaultsAreNotHealthy(t *testing.T) {
 	}
 }
 
-func TestM9MetricNamesTheMostUrgentQueuesWithoutReadingThem(t *testing.T) {
+func TestM9MetricNamesTheMostUrgentQueuesAndWritesNothing(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 2 }, func(t *testing.T, h *replicatest.Replica) {
 		for _, name := range []string{"a", "b", "c"} {
 			h.Fill(name, 10)
@@ -259,9 +259,8 @@ func TestM9MetricNamesTheMostUrgentQueuesWithoutReadingThem(t *testing.T) {
 		require.Equal(t, map[string]float64{"source_disconnected small": 1, "paused a": 1, "paused (other)": 2}, exported(h))
 		h.Faults.Raise(fault.Fault{Cause: api.CauseScheduleMissed, Queue: "missing"})
 		require.Equal(t, []string{"paused (other)", "schedule_missed missing", "source_disconnected small"}, slices.Sorted(maps.Keys(exported(h))))
-		for _, method := range []faults.Method{faults.SampleQueue, faults.GetMessage, faults.PutRecord} {
-			require.Zero(t, h.Store.Calls(method), method)
-		}
+		require.Equal(t, 3, h.Store.Calls(faults.SampleQueue), "only the paused queues are sampled")
+		require.Zero(t, h.Store.Calls(faults.PutRecord))
 	})
 }
 

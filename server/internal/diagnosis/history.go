@@ -9,9 +9,6 @@ import (
 	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 )
 
-// recentHistoryTTL is how long a replica reuses the recent history of all queues.
-const recentHistoryTTL = 2 * time.Second
-
 // QueueHistory returns the last span of a queue's history, at most 24 hours. The points are 15
 // seconds long if span is at most an hour, and otherwise 5 minutes.
 func (dg *Diagnoser) QueueHistory(ctx context.Context, c access.Caller, queue string, span time.Duration) (h history.Series, err error) {

@@ -18,7 +18,7 @@ func (dg *Diagnoser) findRefused(ctx context.Context, d *diagnosis) error {
 	if err != nil || len(oldest) == 0 {
 		return err
 	}
-	counts, err := dg.catalog.Refused.Reload(ctx, struct{}{})
+	counts, err := dg.catalog.Refused.Get(ctx, struct{}{}, false)
 	number := "at least 1 message" // the counts cover a limited number of queues
 	if n := counts[d.queue.Name]; n > 0 {
 		number = english.Plural(int(n), "message", "")
@@ -41,8 +41,8 @@ func (dg *Diagnoser) explainMissing(ctx context.Context, queue string) (QueueExp
 	if err := dg.findRefused(ctx, &d); err != nil {
 		return QueueExplanation{}, err
 	}
-	remote, _ := dg.remoteFaults.Get(ctx, struct{}{}) // without them, the answer is that the queue is missing
-	d.faults = dg.currentFaults(&shared{faults: remote})[queue]
+	s, _ := dg.currentShared(ctx) // without the faults, the answer is that the queue is missing
+	d.faults = dg.currentFaults(&s)[queue]
 	d.explainFaults(queue)
 	if d.refused.Problem {
 		d.problems = append(d.problems, d.refused)

@@ -1,6 +1,7 @@
 package diagnosis
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -8,22 +9,38 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/internal/api"
-	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/server/internal/catalog/counts"
 	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
-// A claim in progress has free slots and may be below the limits. Neither must hide an old backlog.
+// Just before a claim, a queue is below its limits. That must not hide why an old backlog waits.
 func TestM6BacklogDuringAClaim(t *testing.T) {
-	for want, settings := range map[api.QueueCause]storage.QueueSettings{
-		api.CauseWorkersBusy: {MaxInFlight: 100}, api.CauseInFlightLimit: {MaxInFlight: 1}, api.CauseRateLimit: {MaxClaimsPerSecond: 5},
+	now := time.Unix(60, 0)
+	recent := history.Series{Start: time.Unix(0, 0), End: now, Step: history.Step, Points: slices.Repeat([]history.Point{{Claimed: 70}}, 4)}
+	for _, tc := range []struct {
+		settings storage.QueueSettings
+		leased   int
+		want     api.QueueCause
+	}{
+		{storage.QueueSettings{MaxInFlight: 1}, 0, api.CauseInFlightLimit},
+		{storage.QueueSettings{MaxInFlight: 2}, 1, api.CauseWorkersBusy},
+		{storage.QueueSettings{MaxInFlight: 100}, 0, api.CauseWorkersBusy},
+		{storage.QueueSettings{MaxInFlight: 100}, 95, api.CauseInFlightLimit},
+		{storage.QueueSettings{MaxClaimsPerSecond: 5}, 0, api.CauseRateLimit},
+		{storage.QueueSettings{MaxClaimsPerSecond: 10}, 0, api.CauseWorkersBusy},
 	} {
-		d := diagnosis{queue: storage.Queue{QueueSettings: settings}, workers: []WorkerInfo{{Connected: true, FreeSlots: 2}}}
-		d.Ready, d.MoreReady, d.Now, d.OldestReady.ReadyTime = 5000, true, time.Unix(60, 0), time.Unix(0, 0)
-		f := d.explain().Findings[0]
-		require.Equal(t, want, f.Cause)
-		require.Contains(t, f.Description, "at least 5,000 ready messages")
+		d := diagnosis{queue: storage.Queue{QueueSettings: tc.settings}, recent: recent}
+		d.QueueSample = storage.QueueSample{
+			Ready:       5000,
+			MoreReady:   true,
+			OldestReady: storage.SampledMessage{ReadyTime: recent.Start},
+			Leased:      slices.Repeat([]storage.SampledMessage{{ClaimTime: now}}, tc.leased),
+			Now:         now,
+		}
+		d.explain()
+		require.Equal(t, tc.want, d.problems[0].Cause, tc)
+		require.Contains(t, d.problems[0].Description, "at least 5,000 ready messages")
 	}
 }
 
@@ -78,31 +95,27 @@ func TestM9RulesAdaptToTheTraffic(t *testing.T) {
 	}
 }
 
-func TestM9CountsShowWhyMessagesWait(t *testing.T) {
+func TestM9CountsSelectTheSuspects(t *testing.T) {
 	now := time.Now()
-	old := now.Add(-time.Minute)
-	type stats = storage.QueueStats
-	type settings = storage.QueueSettings
-	for i, tc := range []struct {
-		settings settings
-		stats    stats
-		causes   []api.QueueCause
-		urgency  Urgency
+	slow := now.Add(-20 * time.Second)
+	old := now.Add(-2 * time.Minute)
+	for name, tc := range map[string]struct {
+		stats storage.QueueStats
+		want  suspicion
 	}{
-		{stats: stats{Ready: 1, OldestReady: now}},
-		{stats: stats{Ready: 1, OldestReady: old}, causes: []api.QueueCause{api.CauseNoWorkers}, urgency: UrgencyWaiting},
-		{stats: stats{Ready: 1, OldestReady: old, Leased: 1, OldestClaim: now}, causes: []api.QueueCause{api.CauseWorkersBusy}, urgency: UrgencyWaiting},
-		{settings{MaxInFlight: 1}, stats{Ready: 1, OldestReady: old, Leased: 1, OldestClaim: now}, []api.QueueCause{api.CauseInFlightLimit}, UrgencyWaiting},
-		{settings{MaxClaimsPerSecond: 0.01}, stats{Ready: 1, OldestReady: old}, []api.QueueCause{api.CauseRateLimit}, UrgencyWaiting},
-		{settings{MaxMessages: 1}, stats{Leased: 1, OldestClaim: old}, []api.QueueCause{api.CauseLongRunning, api.CauseQueueFull}, UrgencyWaiting},
-		{settings{Ordering: storage.OrderingBlockOnDead}, stats{Leased: 1, OldestClaim: now, Blocked: 1, Dead: 1}, nil, UrgencyWaiting},
-		{settings{Ordering: storage.OrderingSkipDead}, stats{Leased: 1, OldestClaim: now, Blocked: 1, Dead: 1}, nil, UrgencyNone},
+		"empty":                   {storage.QueueStats{Dead: 1}, unsuspected},
+		"busy":                    {storage.QueueStats{Ready: 1, OldestReady: now, Leased: 1, OldestClaim: slow, Delayed: 1}, unsuspected},
+		"keys advance":            {storage.QueueStats{Blocked: 1, Leased: 1, OldestClaim: now}, unsuspected},
+		"only delayed":            {storage.QueueStats{Delayed: 1}, possible},
+		"waiting":                 {storage.QueueStats{Ready: 1, OldestReady: slow}, likely},
+		"hung":                    {storage.QueueStats{Leased: 1, OldestClaim: old}, likely},
+		"full":                    {storage.QueueStats{Ready: 10, OldestReady: now}, likely},
+		"one key may be slow":     {storage.QueueStats{Blocked: 1, Leased: 1, OldestClaim: slow}, likely},
+		"one key may be dead":     {storage.QueueStats{Blocked: 1, Leased: 1, OldestClaim: now, Dead: 1}, likely},
+		"one key may be in retry": {storage.QueueStats{Blocked: 1, Leased: 1, OldestClaim: now, Delayed: 1}, likely},
 	} {
-		in := Diagnoser{now: time.Now, catalog: &catalog.Catalog{}}
-		tc.stats.AsOf, tc.settings.DefaultLease = now, 10*time.Second
-		q := counts.Queue{Queue: &storage.Queue{Name: "q", QueueSettings: tc.settings}, Stats: tc.stats}
-		got := in.diagnoseAll([]counts.Queue{q}, &shared{complete: true}, nil)[0]
-		require.Equal(t, tc.causes, got.causes, i)
-		require.Equal(t, tc.urgency, got.Urgency, i)
+		q := counts.Queue{Queue: &storage.Queue{QueueSettings: storage.QueueSettings{DefaultLease: 30 * time.Second, MaxMessages: 10}}, Stats: tc.stats}
+		q.Stats.AsOf = now
+		require.Equal(t, tc.want, suspect(&q, history.Series{}), name)
 	}
 }

@@ -54,3 +54,10 @@ func (dg *Diagnoser) RunningMessages(ctx context.Context, c access.Caller, queue
 	}
 	return dg.admin.ListMessages(ctx, c, r)
 }
+
+// frontRows returns how many messages to read from the front of a queue to find its leased
+// messages, at most sampleRows. It adds a margin to the number of leases in st, because workers may
+// have claimed more messages since st was computed.
+func frontRows(st *storage.QueueStats) int {
+	return int(min(2*(st.Leased+st.LeaseExpired)+100, sampleRows))
+}

@@ -25,7 +25,7 @@ func (dg *Diagnoser) CountedQueues(ctx context.Context, c access.Caller) (_ []Di
 		return nil, err
 	}
 	s := dg.recentShared(ctx)
-	return slices.DeleteFunc(dg.diagnoseAll(queues, &s, dg.currentFaults(&s)), func(q DiagnosedQueue) bool { return !dg.access.Permits(&c, q.Name) }), nil
+	return slices.DeleteFunc(dg.withProblems(queues, &s, dg.currentFaults(&s)), func(q DiagnosedQueue) bool { return !dg.access.Permits(&c, q.Name) }), nil
 }
 
 // QueuesInUse returns the names of the queues that the caller may observe and to which a worker has
@@ -57,9 +57,9 @@ type QueueStatus struct {
 	Recent history.Series
 }
 
-// QueueStatus returns a queue's counts, findings and workers from one sample of its messages. It
-// reads fewer messages than [Diagnoser.ExplainQueue], and reuses counts that are expensive. If the
-// queue does not exist, the result has ID 0 and lists the workers that are waiting for the queue.
+// QueueStatus returns a queue's counts, findings and workers from one sample of its messages. The
+// findings are those of [Diagnoser.ExplainQueue]. It reuses counts that are expensive. If the queue
+// does not exist, the result has ID 0 and lists the workers that are waiting for the queue.
 func (dg *Diagnoser) QueueStatus(ctx context.Context, c access.Caller, queue string) (s QueueStatus, err error) {
 	defer api.WrapError(ctx, &err)
 	if ctx, err = dg.access.Begin(ctx, &c, access.ActExplainQueue); err != nil {
@@ -79,59 +79,29 @@ func (dg *Diagnoser) QueueStatus(ctx context.Context, c access.Caller, queue str
 		err = dg.db.Clock.Fill(ctx, &s.Now)
 		s.Workers = mergeWorkers(queue, view.Queues[queue], nil, s.Now)
 	} else {
-		err = dg.examine(ctx, &s, view)
+		err = dg.fillStatus(ctx, &s, view)
 	}
 	s.Workers = s.Workers[:min(len(s.Workers), maxListedWorkers)]
 	return s, err
 }
 
-// examine fills in the status of an existing queue.
-func (dg *Diagnoser) examine(ctx context.Context, s *QueueStatus, view presence.View) (err error) {
+// fillStatus fills in the status of an existing queue.
+func (dg *Diagnoser) fillStatus(ctx context.Context, s *QueueStatus, view presence.View) (err error) {
 	if s.Stats, err = dg.catalog.Counts.Recount(ctx, *s.Queue.Queue); err != nil {
 		return err
 	}
-	sample, err := dg.sampleFront(ctx, s.ID, &s.Stats)
+	d, err := dg.diagnose(ctx, *s.Queue.Queue, false)
 	if err != nil {
 		return err
 	}
-	d, err := dg.diagnose(ctx, *s.Queue.Queue, &sample)
-	if err != nil {
-		return err
-	}
-	d.warnings = view.Warnings
-	s.QueueExplanation = d.explain() // sorts d.Leased
+	s.QueueExplanation = d.explanation()
+	s.Warnings = slices.Concat(view.Warnings, s.Warnings)
 	s.Workers = mergeWorkers(s.Name, view.Queues[s.Name], d.Leased, d.Now)
 	s.Leased = d.Leased
 	s.BlockedKeys = d.Keys
 	s.Groups = d.groups
-	if recent, err := dg.recentHistory.Get(ctx, struct{}{}); err == nil { // the status is useful without it
-		s.Recent = recent.Queue(s.ID, s.Stats.Live())
+	if d.history != nil {
+		s.Recent = d.history.Queue(s.ID, s.Stats.Live())
 	}
 	return nil
-}
-
-// sampleFront reads a queue's leased messages and its oldest ready message, for Diagnoser.diagnose.
-// These messages normally come first in claim order, so sampleFront reads only the front of the
-// queue. If that sample may have missed a leased message, it reads a larger one. st holds the
-// queue's latest message counts.
-func (dg *Diagnoser) sampleFront(ctx context.Context, id int64, st *storage.QueueStats) (storage.QueueSample, error) {
-	call, cancel := dg.db.Statement(ctx)
-	defer cancel()
-	rows := frontRows(st)
-	s, err := dg.db.SampleQueue(call, storage.SampleParams{QueueID: id, Rows: rows, Keys: sampleKeys})
-	if err == nil && rows < sampleRows && (s.MoreLeased || s.MoreReady && int64(len(s.Leased)) < st.Leased) {
-		s, err = dg.sample(ctx, id, sampleKeys)
-	}
-	if ready := st.Ready + st.LeaseExpired; s.MoreReady && s.Ready > 0 && ready > s.Ready {
-		s.Ready = ready
-		s.MoreReady = false
-	}
-	return s, err
-}
-
-// frontRows returns how many messages to read from the front of a queue to find its leased
-// messages, at most sampleRows. It adds a margin to the number of leases in st, because workers may
-// have claimed more messages since st was computed.
-func frontRows(st *storage.QueueStats) int {
-	return int(min(2*(st.Leased+st.LeaseExpired)+100, sampleRows))
 }

@@ -42,6 +42,10 @@ type Config struct {
 
 // Cache holds the latest counts of each queue.
 type Cache struct {
+	// Surveyed, if set, is called with all queues as the last step of each survey. Set it before the
+	// first survey. Its context ends with the Cache.
+	Surveyed func(context.Context, []Queue)
+
 	cfg    Config
 	life   context.Context //nolint:containedctx // a count is shared, so it ends with the broker and not with its caller
 	scopes [scopeCount]costcache.Cache[int64, count]

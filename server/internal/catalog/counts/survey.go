@@ -30,7 +30,7 @@ const (
 )
 
 // survey is the state of the surveys. A survey lists all queues and counts those that are due, one
-// at a time.
+// at a time. It then calls Cache.Surveyed.
 type survey struct {
 	mu     sync.Mutex
 	queues map[int64]listedQueue
@@ -238,6 +238,10 @@ func (c *Cache) runSurvey(ctx context.Context) (err error) {
 			return countErr // do not send thousands of statements to a database that is down
 		}
 		err = cmp.Or(err, countErr)
+	}
+	if c.Surveyed != nil {
+		queues, _ = c.Queues()
+		c.Surveyed(ctx, queues)
 	}
 	return err
 }

@@ -40,7 +40,7 @@ type Replica struct {
 	T       *testing.T
 	// Store injects faults into the replica's storage calls.
 	Store *faults.Store
-	// Path is the path of the SQLite file. It is set only by New and Simulate.
+	// Path is the path of the SQLite file. Attach does not set it.
 	Path string
 
 	started sync.Once
@@ -117,8 +117,13 @@ var errBubbleNow = driversqlite.RegisterScalarFunction("bubble_now", 0, func(*dr
 // VirtualStore opens a new SQLite file whose clock is the virtual one of testing/synctest.
 func VirtualStore(t *testing.T) storage.Store {
 	t.Helper()
+	return openVirtual(t, filepath.Join(t.TempDir(), "q.db"))
+}
+
+func openVirtual(t *testing.T, path string) storage.Store {
+	t.Helper()
 	require.NoError(t, errBubbleNow)
-	return open(t, sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db"), ClockExpr: "bubble_now()"})
+	return open(t, sqlite.Config{Path: path, ClockExpr: "bubble_now()"})
 }
 
 // Eventually waits until ok returns true.
@@ -166,9 +171,12 @@ func Simulate(t *testing.T, configure func(*options.Options), test func(*testing
 func WithReplicas(t *testing.T, test func(t *testing.T, a, b *Replica)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		store := VirtualStore(t)
+		path := filepath.Join(t.TempDir(), "q.db")
+		store := openVirtual(t, path)
 		start := func(name string) *Replica {
-			return Attach(t, store, func(o *options.Options) { o.Replica = name }).Start()
+			h := Attach(t, store, func(o *options.Options) { o.Replica = name })
+			h.Path = path
+			return h.Start()
 		}
 		test(t, start("a"), start("b"))
 	})

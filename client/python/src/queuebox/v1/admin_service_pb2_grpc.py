@@ -300,8 +300,7 @@ class AdminServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ExplainQueue(self, request, context):
-        """ExplainQueue reports why a queue's messages are waiting and what to do about it. Like
-        ListWorkers, it may wait about 2 seconds for other replicas to report their workers. It fails
+        """ExplainQueue reports why a queue's messages are waiting and what to do about it. It fails
         with QUEUE_NOT_FOUND if the queue does not exist and has no refused messages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -1,0 +1,235 @@
+package diagnosis
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// This file decides which queues are diagnosed although nobody has asked about them, and keeps the
+// results (M9). Counts only select the queues. Every cause comes from Diagnoser.diagnose.
+
+const (
+	// A survey examines at most maxExamined queues, and begins no examination after maxExamineTime.
+	maxExamined, maxExamineTime = 100, 250 * time.Millisecond
+	// The next examinations wait for examinePause times as long as the last ones took.
+	examinePause = 40
+	// unexaminedGrace is how long a likely suspect may wait for its examination before its diagnosis
+	// counts as incomplete.
+	unexaminedGrace = time.Minute
+)
+
+// suspicion says whether a queue could have a problem other than a fault.
+type suspicion int
+
+const (
+	unsuspected suspicion = iota
+	// possible means that all messages are delayed. They are probably scheduled, but they could be
+	// waiting to retry failures that are older than the history.
+	possible
+	likely
+)
+
+// verdict is what a replica remembers about a queue that is a suspect or has a problem.
+type verdict struct {
+	// causes lists the problems of the last diagnosis, apart from faults, which are known without
+	// one. asOf and sampled are the database time and the local time of its sample.
+	causes        []api.QueueCause
+	asOf, sampled time.Time
+	// examined is when the last diagnosis ended, and failed reports that it had no result.
+	examined time.Time
+	failed   bool
+	// The queue has had this suspicion since the time suspected.
+	suspicion suspicion
+	suspected time.Time
+}
+
+// unexamined reports whether the queue has not been examined since it became a suspect.
+func (v *verdict) unexamined() bool {
+	return v.suspicion != unsuspected && v.examined.Before(v.suspected)
+}
+
+// pending reports whether the queue is likely to have a problem that has not been looked for yet.
+func (v *verdict) pending() bool { return v.suspicion == likely && v.unexamined() }
+
+// due reports whether the queue needs an examination.
+func (v *verdict) due(now time.Time) bool {
+	if v.suspicion == likely || v.unexamined() || v.failed || len(v.causes) > 0 {
+		return true
+	}
+	return v.suspicion == possible && now.Sub(v.examined) >= history.RecentSpan
+}
+
+// verdicts holds the verdicts by queue id.
+type verdicts struct {
+	mu      sync.Mutex
+	byQueue map[int64]verdict
+
+	next time.Time // the earliest time of the next examinations; only the running survey uses it
+}
+
+// update changes the verdict of one queue.
+func (vs *verdicts) update(queueID int64, change func(*verdict)) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	v := vs.byQueue[queueID]
+	change(&v)
+	vs.byQueue[queueID] = v
+}
+
+// remember makes the problems of d its queue's verdict, unless there is one from a later sample.
+func (dg *Diagnoser) remember(d *diagnosis) {
+	var causes []api.QueueCause
+	for _, f := range d.problems {
+		if f.Cause != api.CauseDiagnosisIncomplete && !slices.Contains(faultCauses(d.faults), f.Cause) {
+			causes = append(causes, f.Cause)
+		}
+	}
+	now := dg.now()
+	dg.verdicts.update(d.queue.ID, func(v *verdict) {
+		// Compare local times, because the database clock can be set back.
+		if v.sampled.After(d.sampled) {
+			return
+		}
+		v.causes = causes
+		v.asOf = d.Now
+		v.sampled = d.sampled
+		v.examined = now
+		v.failed = false
+	})
+}
+
+// review updates the suspicion of every queue, and returns the verdicts. It runs no statement.
+func (dg *Diagnoser) review(queues []counts.Queue, s *shared) map[int64]verdict {
+	// Refused messages and rejected events are not among the messages of the queue that they concern.
+	setAside := map[string]bool{}
+	for name, n := range dg.catalog.Refused.Peek(struct{}{}).Value {
+		setAside[name] = n > 0
+	}
+	for i := range queues {
+		q := &queues[i]
+		if q.Stats.Live()+q.Stats.Dead > 0 && dg.keepsRejected(q.Name) {
+			setAside[strings.TrimSuffix(q.Name, api.RejectedSuffix)] = true
+		}
+	}
+	suspicions := make([]suspicion, len(queues))
+	for i := range queues {
+		q := &queues[i]
+		suspicions[i] = likely
+		if !setAside[q.Name] {
+			suspicions[i] = suspect(q, s.recent(q.ID))
+		}
+	}
+
+	now := dg.now()
+	vs := &dg.verdicts
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	kept := map[int64]verdict{}
+	for i := range queues {
+		q := &queues[i]
+		v := vs.byQueue[q.ID]
+		if v.suspicion != suspicions[i] {
+			v.suspicion = suspicions[i]
+			v.suspected = now
+		}
+		// Counts cannot clear a problem that was found after they were taken.
+		if v.suspicion != unsuspected || len(v.causes) > 0 && v.asOf.After(q.Stats.AsOf) {
+			kept[q.ID] = v
+		}
+	}
+	vs.byQueue = kept
+	return maps.Clone(kept)
+}
+
+// suspect reports whether a diagnosis of q could find a problem in its messages or its history. It
+// must cover every rule that can report one.
+func suspect(q *counts.Queue, recent history.Series) suspicion {
+	st := &q.Stats
+	waiting := !st.OldestReady.IsZero() && st.AsOf.Sub(st.OldestReady) > NormalWait
+	var running time.Duration
+	if !st.OldestClaim.IsZero() {
+		running = st.AsOf.Sub(st.OldestClaim)
+	}
+	stalled := st.Ready+st.LeaseExpired+st.Leased == 0
+	full := q.MaxMessages > 0 && st.Live() >= q.MaxMessages
+	heldUp := st.Blocked > 0 && (stalled || st.Dead > 0 || st.Delayed > 0 || running > NormalWait)
+	if q.Paused || waiting || st.LeaseExpired > 0 || full || heldUp || running > 2*q.DefaultLease {
+		return likely
+	}
+	onlyDelayed := stalled && st.Delayed > 0
+	if len(recent.Points) == 0 && !onlyDelayed {
+		return unsuspected
+	}
+	// Apply the rules of the history, and assume the worst about the messages.
+	d := diagnosis{
+		queue:     *q.Queue,
+		recent:    recent,
+		delayed:   st.Delayed > 0,
+		blocked:   st.Blocked > 0,
+		undelayed: st.Live() - st.Delayed,
+		retrying:  onlyDelayed,
+	}
+	d.explainFailures()
+	d.explainReleases()
+	d.explainGrowth()
+	switch {
+	case len(d.problems) == 0:
+		return unsuspected
+	case len(d.problems) == 1 && d.problems[0].Cause == api.CauseHighFailureRate && recent.Total().Failed == 0:
+		return possible
+	default:
+		return likely
+	}
+}
+
+// examineSuspects is the last step of a survey. It diagnoses as many suspects as its budget allows:
+// new likely ones first, and then those that have waited longest.
+func (dg *Diagnoser) examineSuspects(ctx context.Context, queues []counts.Queue) {
+	if dg.now().Before(dg.verdicts.next) {
+		return
+	}
+	s := dg.recentShared(ctx)
+	found := dg.review(queues, &s)
+	began := dg.now()
+	queues = slices.DeleteFunc(queues, func(q counts.Queue) bool {
+		v := found[q.ID]
+		return !v.due(began)
+	})
+	turn := func(q *counts.Queue) time.Time {
+		v := found[q.ID]
+		if v.pending() {
+			return time.Time{}
+		}
+		return cmp.Or(v.examined, v.suspected)
+	}
+	slices.SortFunc(queues, func(a, b counts.Queue) int {
+		return cmp.Or(turn(&a).Compare(turn(&b)), found[a.ID].suspected.Compare(found[b.ID].suspected))
+	})
+	for i := range min(len(queues), maxExamined) {
+		_, err := dg.diagnose(ctx, *queues[i].Queue, false)
+		now := dg.now()
+		if err != nil {
+			dg.verdicts.update(queues[i].ID, func(v *verdict) {
+				v.examined = now
+				v.failed = true
+			})
+		}
+		// The cap keeps a database stall from postponing the next examinations for long.
+		took := min(now.Sub(began), 2*maxExamineTime)
+		dg.verdicts.next = now.Add(examinePause * took)
+		if took >= maxExamineTime || errors.Is(err, storage.ErrUnavailable) || ctx.Err() != nil {
+			return
+		}
+	}
+}
