@@ -37,6 +37,7 @@ func TestEmptyConditionsAreRefused(t *testing.T) {
 	}
 	refused("purge q --group-key=g --yes", "--state", "--state=")
 	refused("queues update q --max-attempts=1", "--etag", "--etag=")
+	refused("replay q --all-completed --yes", "--resume", "--resume=")
 	refused("explain q", "--idempotency-key", "--idempotency-key=")
 
 	for _, condition := range []string{"--before=0001-01-01T00:00:00Z", "--attribute=name=", `--reason-code=a\,`} {

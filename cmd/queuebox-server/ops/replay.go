@@ -9,7 +9,7 @@ import (
 type replayCmd struct {
 	Queue        string `arg:"" predictor:"queue" help:"Queue name."`
 	AllCompleted bool   `group:"Filter" help:"Replay every completed message. Required if no other filter is given."`
-	Resume       string `placeholder:"TOKEN" help:"Continue the replay that printed this token. Use the same filter."`
+	Resume       string `condition:"" placeholder:"TOKEN" help:"Continue the replay that printed this token. Use the same filter."`
 	filterFlags
 	bulkFlags
 	connection
