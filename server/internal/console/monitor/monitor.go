@@ -122,16 +122,30 @@ func (m *Monitor) QueueSummary(ctx context.Context, c access.Caller, queue strin
 // fails leaves the previous results.
 func (m *Monitor) Refresh(ctx context.Context, c access.Caller, queue string) error {
 	q, err := m.admin.GetQueue(ctx, c, queue)
-	if err != nil && api.AsError(err).Reason != api.ReasonQueueNotFound {
+	deleted := err != nil && api.AsError(err).Reason == api.ReasonQueueNotFound
+	if err != nil && !deleted {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, costcache.Wait)
 	defer cancel()
-	if err == nil {
-		_, _ = m.deadLetters.Reload(ctx, queueKey{q.ID, q.Name})
-		_, _ = m.summaries.Reload(ctx, queueKey{q.ID, q.Name})
+	if deleted {
+		_, _ = m.ranking.Reload(ctx, struct{}{})
+		return nil
 	}
+	// Grouping many dead letters takes longer than the wait, and its result is cached for minutes.
+	// It must neither hold up the other updates nor give up behind a grouping that began earlier.
+	key := queueKey{q.ID, q.Name}
+	grouped := make(chan struct{})
+	go func() {
+		defer close(grouped)
+		_, _ = m.deadLetters.Reload(context.WithoutCancel(ctx), key)
+	}()
+	_, _ = m.summaries.Reload(ctx, key)
 	_, _ = m.ranking.Reload(ctx, struct{}{})
+	select {
+	case <-grouped:
+	case <-ctx.Done():
+	}
 	return nil
 }
 

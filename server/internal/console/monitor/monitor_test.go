@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"testing"
@@ -146,6 +147,39 @@ func TestRefreshShowsAChangeAtOnce(t *testing.T) {
 		require.EqualValues(t, 2, current("q").Stats.Ready)
 		require.NoError(t, errorOf(h.admin.DeleteQueue(t.Context(), access.Caller{}, "old", true)))
 		require.Equal(t, []string{"q"}, queueNamesOf(current("old")))
+	})
+}
+
+func TestRefreshOutlastsASlowGroupingOfDeadLetters(t *testing.T) {
+	withMonitor(t, func(t *testing.T, h *harness) {
+		h.add(1)
+		h.settle(broker.Settlement{Action: storage.ActionDeadLetter})
+		h.watch(access.Caller{}, OverviewRequest{}, 4*time.Second)
+		release := make(chan struct{})
+		h.deadLetters.Load = func(ctx context.Context, key queueKey) (DeadLetters, int64, error) {
+			dead, rows, err := h.loadDeadLetters(ctx, key)
+			<-release
+			return dead, rows, err
+		}
+		h.deadLetters.MinTTL = time.Hour
+		h.summaries.MinTTL = time.Hour
+		require.NoError(t, h.Refresh(t.Context(), access.Caller{}, "q")) // starts to group the dead letter
+
+		all := api.Filter{States: []storage.State{storage.StateDead}}
+		require.NoError(t, errorOf(h.admin.Purge(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "q", Filter: all})))
+		require.NoError(t, errorOf(h.admin.SetPaused(t.Context(), access.Caller{}, "q", true)))
+		require.NoError(t, h.Refresh(t.Context(), access.Caller{}, "q"))
+		q, err := h.admin.GetQueue(t.Context(), access.Caller{}, "q")
+		require.NoError(t, err)
+		summary := h.summaries.Peek(queueKey{q.ID, q.Name}).Value
+		close(release)
+		synctest.Wait()
+
+		dead, err := h.DeadLetters(t.Context(), access.Caller{}, "q")
+		require.NoError(t, err)
+		require.Empty(t, dead.Groups, "the grouping that began before the purge is replaced")
+		require.NotEmpty(t, summary.Findings)
+		require.Equal(t, api.CausePaused, summary.Findings[0].Cause, "the summary does not wait for the grouping")
 	})
 }
 
