@@ -198,14 +198,15 @@ type diagnosis struct {
 	warnings        []string
 }
 
-// explain derives the findings from the facts. A rule that reports a problem needs a matching
-// condition in [suspect].
+// explain derives the findings from the facts. A rule that finds a problem in the messages or the
+// history needs a matching condition in [suspect].
 func (d *diagnosis) explain() {
 	switch {
 	case d.keepsRejected && d.rejected.Problem:
 		// The messages wait for a replay, not for a worker. The problem is that of the source's queue.
 		d.rejected.Problem = false
 		d.notes = append(d.notes, d.rejected)
+		d.explainPause()
 		d.explainFaults(d.queue.Name)
 		return
 	case d.keepsRejected:
@@ -214,9 +215,7 @@ func (d *diagnosis) explain() {
 		d.problems = append(d.problems, d.rejected)
 	}
 	slices.SortStableFunc(d.Leased, func(a, b storage.SampledMessage) int { return a.ClaimTime.Compare(b.ClaimTime) })
-	if d.queue.Paused {
-		d.add(QueueFinding{Cause: api.CausePaused, Problem: true, Command: d.command("queues resume")}, "The queue is paused.")
-	}
+	d.explainPause()
 	d.explainFaults(d.queue.Name)
 	d.explainFailures()
 	d.explainReleases()
@@ -273,6 +272,12 @@ func (d *diagnosis) attempt(cause api.QueueCause, m *storage.SampledMessage) (Qu
 		worker = fmt.Sprintf("worker %q", m.WorkerID)
 	}
 	return f, fmt.Sprintf("Message %s has been running for %v on %s.", f.MessageID, d.since(m.ClaimTime), worker)
+}
+
+func (d *diagnosis) explainPause() {
+	if d.queue.Paused {
+		d.add(QueueFinding{Cause: api.CausePaused, Problem: true, Command: d.command("queues resume")}, "The queue is paused.")
+	}
 }
 
 func (d *diagnosis) explainAttempts() {

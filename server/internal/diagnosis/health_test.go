@@ -259,7 +259,7 @@ func TestM9MetricNamesTheMostUrgentQueuesAndWritesNothing(t *testing.T) {
 		require.Equal(t, map[string]float64{"source_disconnected small": 1, "paused a": 1, "paused (other)": 2}, exported(h))
 		h.Faults.Raise(fault.Fault{Cause: api.CauseScheduleMissed, Queue: "missing"})
 		require.Equal(t, []string{"paused (other)", "schedule_missed missing", "source_disconnected small"}, slices.Sorted(maps.Keys(exported(h))))
-		require.Equal(t, 3, h.Store.Calls(faults.SampleQueue), "only the paused queues are sampled")
+		require.Zero(t, h.Store.Calls(faults.SampleQueue), "pauses and faults need no sample")
 		require.Zero(t, h.Store.Calls(faults.PutRecord))
 	})
 }

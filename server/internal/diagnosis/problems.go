@@ -54,11 +54,14 @@ func (dg *Diagnoser) withProblems(queues []counts.Queue, s *shared, faults map[s
 	return all
 }
 
-// diagnosed combines a queue's verdict with its current faults.
+// diagnosed combines a queue's verdict with its current faults and its pause state.
 func diagnosed(q *counts.Queue, v *verdict, faults []fault.Report, now time.Time) DiagnosedQueue {
 	out := DiagnosedQueue{Queue: *q, causes: faultCauses(faults)}
 	failing := len(out.causes) > 0 || slices.ContainsFunc(v.causes, api.QueueCause.Failing)
 	out.causes = append(out.causes, v.causes...)
+	if q.Paused {
+		out.causes = append(out.causes, api.CausePaused)
+	}
 	if v.failed || v.pending() && now.Sub(v.suspected) >= unexaminedGrace {
 		out.causes = append(out.causes, api.CauseDiagnosisIncomplete)
 	}

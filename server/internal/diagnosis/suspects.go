@@ -17,7 +17,7 @@ import (
 )
 
 // This file decides which queues are diagnosed although nobody has asked about them, and keeps the
-// results (M9). Counts only select the queues. Every cause comes from Diagnoser.diagnose.
+// results (M9). Counts only select the queues. The causes come from Diagnoser.diagnose.
 
 const (
 	// A survey examines at most maxExamined queues, and begins no examination after maxExamineTime.
@@ -29,7 +29,7 @@ const (
 	unexaminedGrace = time.Minute
 )
 
-// suspicion says whether a queue could have a problem other than a fault.
+// suspicion says whether a queue could have a problem other than a fault or a pause.
 type suspicion int
 
 const (
@@ -42,8 +42,8 @@ const (
 
 // verdict is what a replica remembers about a queue that is a suspect or has a problem.
 type verdict struct {
-	// causes lists the problems of the last diagnosis, apart from faults, which are known without
-	// one. asOf and sampled are the database time and the local time of its sample.
+	// causes lists the problems of the last diagnosis, apart from faults and a pause, which are known
+	// without one. asOf and sampled are the database time and the local time of its sample.
 	causes        []api.QueueCause
 	asOf, sampled time.Time
 	// examined is when the last diagnosis ended, and failed reports that it had no result.
@@ -62,9 +62,12 @@ func (v *verdict) unexamined() bool {
 // pending reports whether the queue is likely to have a problem that has not been looked for yet.
 func (v *verdict) pending() bool { return v.suspicion == likely && v.unexamined() }
 
+// urgent reports whether the queue has a problem or is likely to have one.
+func (v *verdict) urgent() bool { return v.suspicion == likely || v.failed || len(v.causes) > 0 }
+
 // due reports whether the queue needs an examination.
 func (v *verdict) due(now time.Time) bool {
-	if v.suspicion == likely || v.unexamined() || v.failed || len(v.causes) > 0 {
+	if v.urgent() || v.unexamined() {
 		return true
 	}
 	return v.suspicion == possible && now.Sub(v.examined) >= history.RecentSpan
@@ -91,7 +94,8 @@ func (vs *verdicts) update(queueID int64, change func(*verdict)) {
 func (dg *Diagnoser) remember(d *diagnosis) {
 	var causes []api.QueueCause
 	for _, f := range d.problems {
-		if f.Cause != api.CauseDiagnosisIncomplete && !slices.Contains(faultCauses(d.faults), f.Cause) {
+		known := f.Cause == api.CausePaused || slices.Contains(faultCauses(d.faults), f.Cause)
+		if !known && f.Cause != api.CauseDiagnosisIncomplete {
 			causes = append(causes, f.Cause)
 		}
 	}
@@ -164,7 +168,8 @@ func suspect(q *counts.Queue, recent history.Series) suspicion {
 	stalled := st.Ready+st.LeaseExpired+st.Leased == 0
 	full := q.MaxMessages > 0 && st.Live() >= q.MaxMessages
 	heldUp := st.Blocked > 0 && (stalled || st.Dead > 0 || st.Delayed > 0 || running > NormalWait)
-	if q.Paused || waiting || st.LeaseExpired > 0 || full || heldUp || running > 2*q.DefaultLease {
+	backlog := !q.Paused && (waiting || st.LeaseExpired > 0)
+	if backlog || full || heldUp || running > 2*q.DefaultLease {
 		return likely
 	}
 	onlyDelayed := stalled && st.Delayed > 0
@@ -216,6 +221,7 @@ func (dg *Diagnoser) examineSuspects(ctx context.Context, queues []counts.Queue)
 	slices.SortFunc(queues, func(a, b counts.Queue) int {
 		return cmp.Or(turn(&a).Compare(turn(&b)), found[a.ID].suspected.Compare(found[b.ID].suspected))
 	})
+	queues = alternate(queues, found)
 	for i := range min(len(queues), maxExamined) {
 		_, err := dg.diagnose(ctx, *queues[i].Queue, false)
 		now := dg.now()
@@ -232,4 +238,24 @@ func (dg *Diagnoser) examineSuspects(ctx context.Context, queues []counts.Queue)
 			return
 		}
 	}
+}
+
+// alternate gives every other turn to an urgent queue, and otherwise keeps the order. Thousands of
+// queues with scheduled messages then cannot hold up a failing queue, nor the reverse.
+func alternate(queues []counts.Queue, found map[int64]verdict) []counts.Queue {
+	var urgent, others []counts.Queue
+	for i := range queues {
+		v := found[queues[i].ID]
+		if v.urgent() {
+			urgent = append(urgent, queues[i])
+		} else {
+			others = append(others, queues[i])
+		}
+	}
+	pairs := min(len(urgent), len(others))
+	turns := make([]counts.Queue, 0, len(queues))
+	for i := range pairs {
+		turns = append(turns, urgent[i], others[i])
+	}
+	return slices.Concat(turns, urgent[pairs:], others[pairs:])
 }

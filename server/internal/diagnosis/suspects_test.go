@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,15 +18,54 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// pause creates n paused queues.
-func pause(h *replicatest.Replica, n int) {
+// withVirtualStore is like replicatest.Simulate, but the database follows the virtual clock too.
+func withVirtualStore(t *testing.T, configure func(*options.Options), test func(*testing.T, *replicatest.Replica)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		test(t, replicatest.Attach(t, replicatest.VirtualStore(t), configure))
+	})
+}
+
+// createQueues creates n queues, each with one message that has the given delay.
+func createQueues(h *replicatest.Replica, prefix string, n int, delay time.Duration) {
 	h.T.Helper()
-	settings := h.Options.QueueDefaults
 	for i := range n {
-		name := fmt.Sprint("q", i)
-		require.NoError(h.T, replicatest.ErrorOf(h.Store.CreateQueue(h.T.Context(), name, settings, 0)))
-		require.NoError(h.T, replicatest.ErrorOf(h.Store.SetPaused(h.T.Context(), name, true)))
+		m := storage.NewMessage{Queue: fmt.Sprint(prefix, i), Delay: delay}
+		require.NoError(h.T, replicatest.ErrorOf(h.Enqueue(h.T.Context(), access.Caller{}, []storage.NewMessage{m})))
 	}
+}
+
+// leaveUnserved creates n queues whose messages have waited too long for a worker.
+func leaveUnserved(h *replicatest.Replica, n int) {
+	h.T.Helper()
+	createQueues(h, "q", n, 0)
+	time.Sleep(2 * diagnosis.NormalWait)
+}
+
+func TestM9PausedQueuesNeedNoSample(t *testing.T) {
+	const queues = diagnosis.MaxExamined + 1
+	withVirtualStore(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
+		leaveUnserved(h, queues)
+		for i := range queues {
+			require.NoError(t, replicatest.ErrorOf(h.Store.SetPaused(t.Context(), fmt.Sprint("q", i), true)))
+		}
+		require.Equal(t, map[string]float64{"paused (other)": queues}, exported(h))
+		require.Zero(t, h.Store.Calls(faults.SampleQueue))
+	})
+}
+
+func TestM9ScheduledMessagesDoNotHoldUpAStuckQueue(t *testing.T) {
+	withVirtualStore(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
+		createQueues(h, "scheduled", 3*diagnosis.MaxExamined, time.Hour)
+		leaveUnserved(h, 1)
+		require.Equal(t, map[string]float64{"no_workers q0": 1}, exported(h))
+		time.Sleep(time.Second) // of all queues, q0 then has the latest diagnosis
+		require.NoError(t, replicatest.ErrorOf(h.ExplainQueue(t.Context(), access.Caller{}, "q0")))
+		h.Poll("q0", "w", 1)
+		createQueues(h, "q", 1, 0)
+		time.Sleep(2 * diagnosis.NormalWait)
+		require.Equal(t, map[string]float64{"workers_busy q0": 1}, exported(h))
+	})
 }
 
 func TestM9HealthyQueuesAreNotSampled(t *testing.T) {
@@ -45,11 +85,11 @@ func TestM9HealthyQueuesAreNotSampled(t *testing.T) {
 
 func TestM9SuspectsTakeTurns(t *testing.T) {
 	const queues = 2*diagnosis.MaxExamined + 1
-	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
-		pause(h, queues)
+	withVirtualStore(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
+		leaveUnserved(h, queues)
 		for scrapes := 1; scrapes <= 3; scrapes++ {
 			examined := scrapes * diagnosis.MaxExamined
-			require.Equal(t, map[string]float64{"paused (other)": float64(min(examined, queues))}, exported(h))
+			require.Equal(t, map[string]float64{"no_workers (other)": float64(min(examined, queues))}, exported(h))
 			require.Equal(t, examined, h.Store.Calls(faults.SampleQueue))
 			time.Sleep(10 * time.Second)
 		}
@@ -69,31 +109,31 @@ func TestM9SuspectsThatWaitTooLongAreNotHealthy(t *testing.T) {
 		c.Store = slowSamples{c.Store}
 		c.QueueLabels = 0
 	}
-	replicatest.Simulate(t, configure, func(t *testing.T, h *replicatest.Replica) {
-		pause(h, 5)
-		require.Subset(t, h.ScrapeFor(80*time.Second), map[string]float64{"problem paused (other)": 3, "problem diagnosis_incomplete (other)": 2})
+	withVirtualStore(t, configure, func(t *testing.T, h *replicatest.Replica) {
+		leaveUnserved(h, 5)
+		require.Subset(t, h.ScrapeFor(80*time.Second), map[string]float64{"problem no_workers (other)": 3, "problem diagnosis_incomplete (other)": 2})
 		h.ScrapeFor(time.Minute)
-		require.Equal(t, map[string]float64{"paused (other)": 5}, exported(h))
+		require.Equal(t, map[string]float64{"no_workers (other)": 5}, exported(h))
 	})
 }
 
 func TestM9FailedSampleIsNotHealthy(t *testing.T) {
-	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
-		pause(h, 1)
+	withVirtualStore(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
+		leaveUnserved(h, 1)
 		h.Store.Inject(faults.SampleQueue, faults.Fault{Err: errors.New("corrupt index")})
 		require.Equal(t, map[string]float64{"diagnosis_incomplete q0": 1}, exported(h))
 		h.Store.Clear()
 		require.NoError(t, replicatest.ErrorOf(h.ExplainQueue(t.Context(), access.Caller{}, "q0")))
-		require.Equal(t, map[string]float64{"paused q0": 1}, exported(h), "ExplainQueue refreshes the metric before the next survey")
+		require.Equal(t, map[string]float64{"no_workers q0": 1}, exported(h), "ExplainQueue refreshes the metric before the next survey")
 	})
 }
 
 func TestD18SuspectsDoNotWakeAnIdleDatabase(t *testing.T) {
-	replicatest.Simulate(t, func(c *options.Options) { c.IdlePollInterval = 5 * time.Minute }, func(t *testing.T, h *replicatest.Replica) {
-		pause(h, 1)
+	withVirtualStore(t, func(c *options.Options) { c.IdlePollInterval = 5 * time.Minute }, func(t *testing.T, h *replicatest.Replica) {
+		leaveUnserved(h, 1)
 		h.ScrapeFor(time.Minute)
 		before := h.Store.Calls(faults.SampleQueue)
-		require.Contains(t, h.ScrapeFor(4*time.Minute), "problem paused q0")
+		require.Contains(t, h.ScrapeFor(4*time.Minute), "problem no_workers q0")
 		require.Equal(t, before, h.Store.Calls(faults.SampleQueue))
 	})
 }
