@@ -31,7 +31,7 @@ func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *stor
 		clear(out.Items)
 		out.Ready = nil
 	}
-	read := func(row *completeRow) error {
+	read := func(row *completeRow) error { //nolint:unparam // a statement's reader has this signature
 		out.Now = row.Now
 		done := completedAt(row.SettleTime)
 		if row.Count == len(sent) {

@@ -75,7 +75,7 @@ func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (row
 	limit := int64(max(f.Limit, 1))
 	page := incomingPageArgs{Queue: f.Queue, After: f.After, IdempotencyKey: f.IdempotencyKey, Limit: limit}
 	reset := func() { rows = nil }
-	add := func(row *incomingRow) error {
+	add := func(row *incomingRow) error { //nolint:unparam // a statement's reader has this signature
 		if row.XID != "" {
 			rows = append(rows, row.incoming())
 		}

@@ -23,6 +23,7 @@ import (
 // Action identifies an operation for access control. No principal may perform the zero action.
 type Action uint8
 
+// The actions. The table rules describes each one.
 const (
 	ActEnqueue Action = iota + 1
 	ActFollowUp

@@ -29,7 +29,7 @@ func openPipeAs[R any](t *testing.T, c access.Caller, run func(context.Context, 
 }
 
 // startClaim starts a claim request that waits on queue "q", and returns a channel for its error.
-func startClaim(h *replicatest.Replica, ctx context.Context, c access.Caller) <-chan error {
+func startClaim(ctx context.Context, h *replicatest.Replica, c access.Caller) <-chan error {
 	done := make(chan error, 1)
 	go func() {
 		_, err := h.Claim(ctx, c, broker.ClaimRequest{Queue: "q", Wait: time.Hour})
@@ -202,7 +202,7 @@ func TestA8RevocationEndsCallsAndKeepsLeases(t *testing.T) {
 	work, heartbeat := openPipeAs(t, c, h.Work), openPipeAs(t, c, h.Heartbeat)
 	m := work.RoundTrip(&broker.WorkRequest{Start: &broker.WorkStart{Queue: "q", ReleaseOnClose: true}, Credit: 2}).Deliveries.Messages[0]
 	heartbeat.RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
-	claim := startClaim(h, t.Context(), c)
+	claim := startClaim(t.Context(), h, c)
 	h.Eventually("the stream and the claim are waiting", func() bool { return h.WaitingClaims() == 2 })
 	before := h.Snapshot()
 
@@ -221,7 +221,7 @@ func TestA8ExpiryEndsCalls(t *testing.T) {
 	h := replicatest.New(t, replicatest.LongWaits)
 	c := h.Principal("w", "worker:q")
 	c.Principal.Expires = time.Now().Add(100 * time.Millisecond)
-	for _, done := range []<-chan error{openPipeAs(t, c, h.Work).Result, openPipeAs(t, c, h.Heartbeat).Result, startClaim(h, t.Context(), c)} {
+	for _, done := range []<-chan error{openPipeAs(t, c, h.Work).Result, openPipeAs(t, c, h.Heartbeat).Result, startClaim(t.Context(), h, c)} {
 		require.Equal(t, "EXPIRED", requireEnds(t, done, api.ReasonUnauthenticated).Metadata["cause"])
 	}
 	_, err := h.Info(t.Context(), c)

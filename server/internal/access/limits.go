@@ -52,6 +52,7 @@ func budgetOf(a Action) Budget {
 // Slot is a kind of long-running call whose concurrency is limited per principal.
 type Slot int
 
+// The kinds of slot: a waiting call, or an open stream.
 const (
 	WaiterSlot Slot = iota
 	StreamSlot

@@ -65,14 +65,14 @@ func TestA10WaitersAndStreams(t *testing.T) {
 	c, larger := h.Principal("w", "worker:q"), h.Principal("larger", "worker:q")
 	larger.Principal.Limits = auth.Limits{Waiters: 2, Streams: 2}
 	for range 2 {
-		startClaim(h, t.Context(), larger)
+		startClaim(t.Context(), h, larger)
 		openPipeAs(t, larger, h.Heartbeat).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
 	}
 	for range 2 { // the second round needs the slots that the first released
 		ctx, cancel := context.WithCancel(t.Context())
-		claim, heartbeat := startClaim(h, ctx, c), openPipeAs(t, c, h.Heartbeat)
+		claim, heartbeat := startClaim(ctx, h, c), openPipeAs(t, c, h.Heartbeat)
 		h.Eventually("the calls have started", func() bool { return h.WaitingClaims() == 3 && heartbeat.Recvs.Load() == 1 })
-		require.Equal(t, "waiters", requireEnds(t, startClaim(h, ctx, c), api.ReasonPrincipalLimit).Metadata["limit"])
+		require.Equal(t, "waiters", requireEnds(t, startClaim(ctx, h, c), api.ReasonPrincipalLimit).Metadata["limit"])
 		require.Equal(t, "streams", requireEnds(t, openPipeAs(t, c, h.Work).Result, api.ReasonPrincipalLimit).Metadata["limit"])
 		_, err := h.Claim(ctx, c, broker.ClaimRequest{Queue: "q"})
 		require.NoError(t, err, "a claim without a wait needs no slot")

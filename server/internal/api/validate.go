@@ -35,6 +35,7 @@ const (
 	MaxNewQueues = 100
 )
 
+// Bounds on fields and pages.
 const (
 	maxErrorBytes = 2000
 	// maxDelay and MaxUnixTime (the start of 2200) keep time arithmetic in range on every backend.

@@ -32,7 +32,7 @@ func targetOf(ref storage.Ref) api.Target {
 }
 
 // startWait calls WaitMessage in a synctest bubble and returns once the call is blocked.
-func startWait(h *replicatest.Replica, ctx context.Context, c access.Caller, t api.Target) <-chan waitReply {
+func startWait(ctx context.Context, h *replicatest.Replica, c access.Caller, t api.Target) <-chan waitReply {
 	reply := make(chan waitReply, 1)
 	go func() {
 		res, err := h.WaitMessage(ctx, c, t, time.Hour)
@@ -138,7 +138,7 @@ func TestM3WaitEnds(t *testing.T) {
 				defer cancel()
 				producer := &auth.Principal{Name: "p", Grants: []auth.Grant{{Role: auth.Producer, Pattern: "q"}}, Revoked: credential}
 				s := scene{h, h.Snapshot()[0].Ref, revoke}
-				reply := startWait(h, ctx, access.Caller{Principal: producer}, targetOf(s.ref))
+				reply := startWait(ctx, h, access.Caller{Principal: producer}, targetOf(s.ref))
 				require.NoError(t, tt.event(ctx, s))
 				began := time.Now()
 				got := <-reply
@@ -164,7 +164,7 @@ func TestM3WaitersShareOnePoll(t *testing.T) {
 		ms, _, err := h.ListMessages(t.Context(), access.Caller{}, admin.ListRequest{Queue: "q", Page: api.Page{Size: 1000}})
 		require.NoError(t, err)
 		for _, m := range ms {
-			startWait(h, t.Context(), access.Caller{}, targetOf(m.Ref))
+			startWait(t.Context(), h, access.Caller{}, targetOf(m.Ref))
 		}
 		time.Sleep(3 * time.Second)
 		require.Equal(t, 3, h.Store.Calls(faults.Unfinished))
@@ -178,9 +178,9 @@ func TestM3WaiterLimits(t *testing.T) {
 		h.Add(1)
 		target, limited := targetOf(h.Snapshot()[0].Ref), access.Caller{Principal: auth.Unrestricted("p")}
 		limited.Principal.Limits.Waiters = 1
-		first := startWait(h, ctx, limited, target)
-		_ = replicatest.RequireReason(t, (<-startWait(h, ctx, limited, target)).err, api.ReasonPrincipalLimit)
-		_ = replicatest.RequireReason(t, (<-startWait(h, ctx, access.Caller{}, target)).err, api.ReasonTooManyWaiters)
+		first := startWait(ctx, h, limited, target)
+		_ = replicatest.RequireReason(t, (<-startWait(ctx, h, limited, target)).err, api.ReasonPrincipalLimit)
+		_ = replicatest.RequireReason(t, (<-startWait(ctx, h, access.Caller{}, target)).err, api.ReasonTooManyWaiters)
 
 		held := h.Take() // workers have the other half of the limit
 		go func() { _, _ = h.Claim(ctx, access.Caller{}, broker.ClaimRequest{Queue: "q", Wait: time.Minute}) }()
@@ -189,7 +189,7 @@ func TestM3WaiterLimits(t *testing.T) {
 
 		require.NoError(t, h.Apply(replicatest.Complete(held)))
 		require.NoError(t, (<-first).err)
-		require.NoError(t, (<-startWait(h, ctx, limited, target)).err)
+		require.NoError(t, (<-startWait(ctx, h, limited, target)).err)
 	})
 }
 
@@ -198,7 +198,7 @@ func TestM3WaitForUnknownKeyFailsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, began := replicatest.New(t), time.Now()
 		h.Add(1)
-		reply := <-startWait(h, t.Context(), access.Caller{}, api.Target{Queue: "q", IdempotencyKey: "unknown"})
+		reply := <-startWait(t.Context(), h, access.Caller{}, api.Target{Queue: "q", IdempotencyKey: "unknown"})
 		_ = replicatest.RequireReason(t, reply.err, api.ReasonMessageNotFound)
 		require.Less(t, time.Since(began), time.Second)
 	})

@@ -111,27 +111,27 @@ func (cat *Catalog) Confirm(name string, id, version int64, at time.Time) {
 // Forget removes a queue from the cache, so that the next lookup reads the database.
 func (cat *Catalog) Forget(name string) { cat.byName.Forget(name) }
 
-// resolver looks up queues on behalf of one caller. Given a queue name, it checks the caller's
+// Resolver looks up queues on behalf of one caller. Given a queue name, it checks the caller's
 // access before it reads the cache or the database (A6). Operations use it for the queues that a
 // request names, including those in batch items and stream requests.
-type resolver struct {
+type Resolver struct {
 	catalog *Catalog
 	caller  access.Caller
 }
 
-// For returns a resolver for c, whose operation has begun.
-func (cat *Catalog) For(c access.Caller) resolver { return resolver{cat, c} }
+// For returns a Resolver for c, whose operation has begun.
+func (cat *Catalog) For(c access.Caller) Resolver { return Resolver{cat, c} }
 
 // Find returns the named queue, from the cache if possible. It returns the zero Queue if the queue
 // does not exist.
-func (r resolver) Find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+func (r Resolver) Find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
 	found, err = r.FindInto(ctx, name, &q)
 	return q, found, err
 }
 
 // FindInto is like Find, but stores the queue in q. A Queue is large, and returning it by value
 // would double the goroutine stack size of a waiting claim request.
-func (r resolver) FindInto(ctx context.Context, name string, q *storage.Queue) (found bool, err error) {
+func (r Resolver) FindInto(ctx context.Context, name string, q *storage.Queue) (found bool, err error) {
 	if err := r.catalog.access.Authorize(ctx, &r.caller, name); err != nil {
 		return false, err
 	}
@@ -139,7 +139,7 @@ func (r resolver) FindInto(ctx context.Context, name string, q *storage.Queue) (
 }
 
 // Refresh is like Find, but it reads the queue from the database.
-func (r resolver) Refresh(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+func (r Resolver) Refresh(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
 	if err := r.catalog.access.Authorize(ctx, &r.caller, name); err != nil {
 		return q, false, err
 	}
@@ -157,7 +157,7 @@ func (cat *Catalog) ForgetTargets(ms []storage.NewMessage) {
 // Owner looks up the named queue, which is expected to contain the message that ref identifies. It
 // returns the zero Queue if the queue does not exist. If the cached queue's id differs from
 // ref.QueueID, the cache may be stale, so Owner reads the queue from the database.
-func (r resolver) Owner(ctx context.Context, name string, ref storage.Ref) (storage.Queue, error) {
+func (r Resolver) Owner(ctx context.Context, name string, ref storage.Ref) (storage.Queue, error) {
 	q, found, err := r.Find(ctx, name)
 	if found && !api.InQueue(q, ref) {
 		q, _, err = r.Refresh(ctx, name)
@@ -166,7 +166,7 @@ func (r resolver) Owner(ctx context.Context, name string, ref storage.Ref) (stor
 }
 
 // Get reads the named queue from the database, without making other requests wait for the lookup.
-func (r resolver) Get(ctx context.Context, name string) (storage.Queue, error) {
+func (r Resolver) Get(ctx context.Context, name string) (storage.Queue, error) {
 	return r.Direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
 		return store.GetQueue(ctx, name)
 	})
@@ -174,7 +174,7 @@ func (r resolver) Get(ctx context.Context, name string) (storage.Queue, error) {
 
 // Direct runs op, which reads or writes the named queue in storage, and caches the queue that op
 // returns.
-func (r resolver) Direct(ctx context.Context, name string, op func(context.Context, storage.Queues) (storage.Queue, error)) (storage.Queue, error) {
+func (r Resolver) Direct(ctx context.Context, name string, op func(context.Context, storage.Queues) (storage.Queue, error)) (storage.Queue, error) {
 	if err := api.ValidateQueue(name); err != nil {
 		return storage.Queue{}, err
 	}
@@ -198,7 +198,7 @@ func (r resolver) Direct(ctx context.Context, name string, op func(context.Conte
 
 // List returns up to limit queues whose names sort after the given name. It skips the queues that
 // the caller may not access.
-func (r resolver) List(ctx context.Context, after string, limit int) (out []storage.Queue, _ error) {
+func (r Resolver) List(ctx context.Context, after string, limit int) (out []storage.Queue, _ error) {
 	call, cancel := r.catalog.db.Statement(ctx)
 	defer cancel()
 	for size := limit; ; size = api.MaxPageSize {
@@ -219,7 +219,7 @@ func (r resolver) List(ctx context.Context, after string, limit int) (out []stor
 }
 
 // Queue is like Refresh, but a missing queue is an error.
-func (r resolver) Queue(ctx context.Context, name string) (storage.Queue, error) {
+func (r Resolver) Queue(ctx context.Context, name string) (storage.Queue, error) {
 	if err := api.ValidateQueue(name); err != nil {
 		return storage.Queue{}, err
 	}
@@ -231,7 +231,7 @@ func (r resolver) Queue(ctx context.Context, name string) (storage.Queue, error)
 }
 
 // Message parses a message id and checks that it belongs to the named queue (S8).
-func (r resolver) Message(ctx context.Context, queue, id string) (storage.Ref, error) {
+func (r Resolver) Message(ctx context.Context, queue, id string) (storage.Ref, error) {
 	var v api.Validator
 	v.Queue("queue", queue)
 	ref := v.MessageID("message_id", id)
@@ -249,7 +249,7 @@ func (r resolver) Message(ctx context.Context, queue, id string) (storage.Ref, e
 // the message's QueueID and adds the queue to the found map. For each queue that does not exist, it
 // returns the index of the first message addressed to that queue. It stops once more than
 // MaxNewQueues queues are missing.
-func (r resolver) FindTargets(ctx context.Context, ms []storage.NewMessage, found map[string]storage.Queue) (missing []int, err error) {
+func (r Resolver) FindTargets(ctx context.Context, ms []storage.NewMessage, found map[string]storage.Queue) (missing []int, err error) {
 	for i := range ms {
 		name := ms[i].Queue
 		q, ok := found[name]
@@ -273,7 +273,7 @@ func (r resolver) FindTargets(ctx context.Context, ms []storage.NewMessage, foun
 // message. *budget is the number of queues that the request may still create. Queue creation cannot
 // be rolled back, so CreateTargets checks *budget and the limits first. On failure it returns the
 // index of a message whose queue was not created.
-func (r resolver) CreateTargets(ctx context.Context, ms []storage.NewMessage, missing []int, found map[string]storage.Queue, budget *int) (int, error) {
+func (r Resolver) CreateTargets(ctx context.Context, ms []storage.NewMessage, missing []int, found map[string]storage.Queue, budget *int) (int, error) {
 	cfg := &r.catalog.cfg
 	if !cfg.CreateQueues {
 		return missing[0], api.QueueNotFound(ms[missing[0]].Queue)
@@ -355,7 +355,7 @@ func (cat *Catalog) all(ctx context.Context) (all []storage.Queue, _ error) {
 
 // Ensure creates a queue with the default settings. If a concurrent request created the queue
 // first, Ensure returns that queue.
-func (r resolver) Ensure(ctx context.Context, name string) (storage.Queue, error) {
+func (r Resolver) Ensure(ctx context.Context, name string) (storage.Queue, error) {
 	cat := r.catalog
 	created := false
 	q, err := r.Direct(ctx, name, func(ctx context.Context, _ storage.Queues) (storage.Queue, error) {

@@ -105,7 +105,7 @@ func (hungStore) CreateQueue(context.Context, string, storage.QueueSettings, int
 	return storage.Queue{}, storage.ErrQueueExists
 }
 
-func testResolver(t *testing.T, s storage.Store) resolver {
+func testResolver(t *testing.T, s storage.Store) Resolver {
 	t.Helper()
 	db, err := store.New(capable{s}, prometheus.NewRegistry(), 0, time.Now)
 	require.NoError(t, err)

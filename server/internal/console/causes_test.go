@@ -150,6 +150,7 @@ func causeCases() map[api.QueueCause]causeCase {
 }
 
 func TestM9ExplainConsoleAndMetricAgreeOnEveryCause(t *testing.T) {
+	t.Parallel()
 	cases := causeCases()
 	for _, cause := range api.Causes() {
 		t.Run(cause.String(), func(t *testing.T) {

@@ -40,7 +40,7 @@ type Diagnoser struct {
 	catalog *catalog.Catalog
 	broker  *broker.Broker
 	admin   *admin.Admin
-	history *history.Recorder
+	history *history.Log
 	faults  *fault.Table
 
 	// shared holds the history and the faults of all replicas. A load runs up to four statements.
@@ -52,7 +52,7 @@ type Diagnoser struct {
 }
 
 // New returns a Diagnoser, and adds the gauges of the queues to m.
-func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *broker.Broker, a *admin.Admin, m *telemetry.Metrics, h *history.Recorder, faults *fault.Table) *Diagnoser {
+func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *broker.Broker, a *admin.Admin, m *telemetry.Metrics, h *history.Log, faults *fault.Table) *Diagnoser {
 	dg := &Diagnoser{cfg: cfg, now: cfg.Now, db: db, access: ac, catalog: cat, broker: b, admin: a, history: h, faults: faults}
 	dg.shared = &costcache.Cache[struct{}, shared]{Load: dg.loadShared, MinTTL: sharedTTL, Now: cfg.Now, Recovered: m.Recovered}
 	dg.remoteWorkers = store.NewCache(cfg.Now, remoteWorkersTTL, store.StatementTimeout, dg.collectWorkers)

@@ -30,7 +30,7 @@ import (
 type Replica struct {
 	DB        *store.DB
 	Metrics   *telemetry.Metrics
-	History   *history.Recorder
+	History   *history.Log
 	Recorder  *telemetry.Recorder
 	Faults    *fault.Table
 	Access    *access.Control

@@ -97,7 +97,7 @@ func (s *Scheduler) checkDropped(ctx context.Context, d *Definition, tick time.T
 			return
 		}
 		f := scheduleFault(d)
-		f.Subject = f.Subject + " missed"
+		f.Subject += " missed"
 		f.Lasts = missedFor
 		f.Description = fmt.Sprintf("Schedule %q missed its run at %s, and perhaps earlier ones. Run it now if necessary. To make up for such runs, raise catch-up or set missed to all.",
 			d.Name, tick.UTC().Format(time.RFC3339))

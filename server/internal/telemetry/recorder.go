@@ -22,7 +22,7 @@ const (
 // RecorderConfig configures a Recorder. All fields are required.
 type RecorderConfig struct {
 	Metrics *Metrics
-	History *history.Recorder
+	History *history.Log
 	// QueueName returns a queue's name and its metric label. It may query the database.
 	QueueName func(ctx context.Context, queueID int64) (name, label string)
 	// Resize adds n to the estimated number of a queue's unfinished messages.

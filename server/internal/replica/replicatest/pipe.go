@@ -63,7 +63,7 @@ func (p *Pipe[R]) RoundTrip(r *R) *broker.StreamResponse {
 // OpenWork opens a Work session on queue "q" and returns once it is waiting for its second request.
 func (h *Replica) OpenWork() *Pipe[broker.WorkRequest] {
 	h.T.Helper()
-	p := OpenPipe(h.T, h.Broker.Work)
+	p := OpenPipe(h.T, h.Work)
 	p.Requests <- &broker.WorkRequest{Start: &broker.WorkStart{Queue: "q", ReleaseOnClose: true}}
 	h.Eventually("the session is reading", func() bool { return p.Recvs.Load() == 2 })
 	return p

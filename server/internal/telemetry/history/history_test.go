@@ -34,7 +34,7 @@ func newWorld(t *testing.T) *world {
 	return &world{t: t, store: faults.Wrap(store), now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)}
 }
 
-func (w *world) replica() *Recorder {
+func (w *world) replica() *Log {
 	return New(Config{
 		Store: w.store, Logger: slog.New(slog.DiscardHandler), Now: func() time.Time { return w.now },
 		DatabaseTime: func(context.Context) (time.Time, error) { return w.now.Add(w.skew), nil },

@@ -16,7 +16,7 @@ import (
 const (
 	// Step is the interval of the finest points, and of a replica's writes.
 	Step = 15 * time.Second
-	// RecentSpan is the period that [Recorder.Recent] covers.
+	// RecentSpan is the period that [Log.Recent] covers.
 	RecentSpan = 15 * time.Minute
 	// shards is the number of records per interval. A queue's id selects one.
 	shards = 16
@@ -79,11 +79,11 @@ func (rec *record) add(g ring, b *batch, queueIDs []int64) bool {
 
 // get reads the named records into a map. An unreadable record counts as empty, so that the next
 // write replaces it.
-func (r *Recorder) get(ctx context.Context, g ring, names []string, into map[string]record) error {
+func (l *Log) get(ctx context.Context, g ring, names []string, into map[string]record) error {
 	if len(names) == 0 {
 		return nil
 	}
-	rows, err := r.cfg.Store.GetRecords(ctx, g.kind(), names)
+	rows, err := l.cfg.Store.GetRecords(ctx, g.kind(), names)
 	for _, row := range rows {
 		var rec record
 		if gob.NewDecoder(bytes.NewReader(row.Body)).Decode(&rec) != nil {
@@ -106,8 +106,8 @@ type Snapshot struct {
 
 // snapshot returns a Snapshot without records, and the names of those that it needs for the given
 // queues. The batches are copied before the records are read, so that no batch is missed.
-func (r *Recorder) snapshot(g ring, end time.Time, span time.Duration, queueIDs ...int64) (s *Snapshot, names []string) {
-	s = &Snapshot{ring: g, start: end.Add(-span).Truncate(g.step), end: end, records: map[string]record{}, unwritten: r.unwritten()}
+func (l *Log) snapshot(g ring, end time.Time, span time.Duration, queueIDs ...int64) (s *Snapshot, names []string) {
+	s = &Snapshot{ring: g, start: end.Add(-span).Truncate(g.step), end: end, records: map[string]record{}, unwritten: l.unwritten()}
 	for t := s.start; t.Before(end); t = t.Add(g.step) {
 		for _, id := range queueIDs {
 			names = append(names, g.name(id, t))
@@ -118,8 +118,8 @@ func (r *Recorder) snapshot(g ring, end time.Time, span time.Duration, queueIDs 
 
 // Recent returns the last [RecentSpan] of all queues, in points of one [Step]. The last two points
 // may lack what other replicas have not written yet. It reads only the records that have changed.
-func (r *Recorder) Recent(ctx context.Context) (*Snapshot, error) {
-	now, err := r.syncClock(ctx)
+func (l *Log) Recent(ctx context.Context) (*Snapshot, error) {
+	now, err := l.syncClock(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -127,12 +127,12 @@ func (r *Recorder) Recent(ctx context.Context) (*Snapshot, error) {
 	for i := range oneOfEachShard {
 		oneOfEachShard[i] = int64(i)
 	}
-	s, names := r.snapshot(hourRing(), now.Add(time.Nanosecond), RecentSpan, oneOfEachShard...)
-	versions, err := r.cfg.Store.RecordVersions(ctx, s.ring.kind(), s.start.Add(-Step))
+	s, names := l.snapshot(hourRing(), now.Add(time.Nanosecond), RecentSpan, oneOfEachShard...)
+	versions, err := l.cfg.Store.RecordVersions(ctx, s.ring.kind(), s.start.Add(-Step))
 	if err != nil {
 		return nil, err
 	}
-	previous := cmp.Or(r.recent.Load(), s).records
+	previous := cmp.Or(l.recent.Load(), s).records
 	changed := slices.DeleteFunc(names, func(name string) bool {
 		same := previous[name].version == versions[name]
 		if same {
@@ -140,7 +140,7 @@ func (r *Recorder) Recent(ctx context.Context) (*Snapshot, error) {
 		}
 		return same || versions[name] == 0
 	})
-	if err := r.get(ctx, s.ring, changed, s.records); err != nil {
+	if err := l.get(ctx, s.ring, changed, s.records); err != nil {
 		return nil, err
 	}
 	s.active = map[int64]bool{}
@@ -155,17 +155,17 @@ func (r *Recorder) Recent(ctx context.Context) (*Snapshot, error) {
 	for _, b := range s.unwritten {
 		add(b.queues)
 	}
-	r.recent.Store(s)
+	l.recent.Store(s)
 	return s, nil
 }
 
-// Has reports whether a result of [Recorder.Recent] may have events of a queue.
+// Has reports whether a result of [Log.Recent] may have events of a queue.
 func (s *Snapshot) Has(id int64) bool { return s.active[id] }
 
 // Read returns a queue's history for a span of at most 24 hours. It ends with the latest [Step]
 // that all replicas have had time to write. st holds the queue's current message counts.
-func (r *Recorder) Read(ctx context.Context, queueID int64, span time.Duration, st *storage.QueueStats) (Series, error) {
-	now, err := r.syncClock(ctx)
+func (l *Log) Read(ctx context.Context, queueID int64, span time.Duration, st *storage.QueueStats) (Series, error) {
+	now, err := l.syncClock(ctx)
 	if err != nil {
 		return Series{}, err
 	}
@@ -173,8 +173,8 @@ func (r *Recorder) Read(ctx context.Context, queueID int64, span time.Duration, 
 	if span > g.span {
 		g = dayRing()
 	}
-	s, names := r.snapshot(g, written(now), min(max(span, Step), g.span), queueID)
-	err = r.get(ctx, g, names, s.records)
+	s, names := l.snapshot(g, written(now), min(max(span, Step), g.span), queueID)
+	err = l.get(ctx, g, names, s.records)
 	backlog := st.Live()
 	if !st.OldestReady.Before(s.end) {
 		backlog -= st.Ready // they arrived after the last point
@@ -185,7 +185,7 @@ func (r *Recorder) Read(ctx context.Context, queueID int64, span time.Duration, 
 // written returns the end of the latest Step that all replicas have had time to write.
 func written(now time.Time) time.Time { return now.Add(-maxWriteDelay - time.Second).Truncate(Step) }
 
-// Written returns a series from [Recorder.Recent] without the points that may still be incomplete.
+// Written returns a series from [Log.Recent] without the points that may still be incomplete.
 func (s Series) Written() Series {
 	if len(s.Points) > 0 {
 		s.End = written(s.End)

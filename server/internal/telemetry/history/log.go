@@ -29,13 +29,13 @@ const (
 	maxPending = 100_000
 )
 
-// Store is the part of a backend that a Recorder uses.
+// Store is the part of a backend that a Log uses.
 type Store interface {
 	storage.Records
 	QueueStats(ctx context.Context, queueID int64, scope storage.CountScope) (storage.QueueStats, error)
 }
 
-// Config configures a Recorder. All fields are required.
+// Config configures a Log. All fields are required.
 type Config struct {
 	Store Store
 	// Now returns the local time, and DatabaseTime the time by which points are dated.
@@ -44,9 +44,9 @@ type Config struct {
 	Logger       *slog.Logger
 }
 
-// Recorder collects the events of one replica and adds them to the shared records. It is safe for
+// Log collects the events of one replica and adds them to the shared records. It is safe for
 // concurrent use.
-type Recorder struct {
+type Log struct {
 	cfg    Config
 	offset atomic.Int64 // database time minus local time
 	recent atomic.Pointer[Snapshot]
@@ -68,110 +68,110 @@ func newBatch() batch {
 	return batch{id: rand.Uint64(), queues: map[int64]Point{}} //nolint:gosec // not a secret
 }
 
-// New returns a Recorder. The caller must call [Recorder.Run].
-func New(cfg Config) *Recorder { return &Recorder{cfg: cfg, current: newBatch(), began: cfg.Now()} }
+// New returns a Log. The caller must call [Log.Run].
+func New(cfg Config) *Log { return &Log{cfg: cfg, current: newBatch(), began: cfg.Now()} }
 
 // Add records events of a queue. It never waits for the database.
-func (r *Recorder) Add(queueID int64, p Point) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.current.queues[queueID] = r.current.queues[queueID].plus(p, 0)
+func (l *Log) Add(queueID int64, p Point) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.current.queues[queueID] = l.current.queues[queueID].plus(p, 0)
 }
 
 // Run writes the events after every Step, until ctx ends. Without events, it runs no statement.
-func (r *Recorder) Run(ctx context.Context) {
+func (l *Log) Run(ctx context.Context) {
 	var nextCount time.Time
-	for failing := false; retry.Sleep(ctx, r.now().Truncate(Step).Add(Step).Sub(r.now())) == nil; {
-		b := r.endBatch(ctx)
-		if began := r.cfg.Now(); !began.Before(nextCount) {
-			r.count(ctx, b)
-			nextCount = began.Add(min(countFactor*r.cfg.Now().Sub(began), time.Hour))
+	for failing := false; retry.Sleep(ctx, l.now().Truncate(Step).Add(Step).Sub(l.now())) == nil; {
+		b := l.endBatch(ctx)
+		if began := l.cfg.Now(); !began.Before(nextCount) {
+			l.count(ctx, b)
+			nextCount = began.Add(min(countFactor*l.cfg.Now().Sub(began), time.Hour))
 		}
 		_ = retry.Sleep(ctx, rand.N(maxWriteDelay)) //nolint:gosec // jitter
-		err := r.write(ctx)
+		err := l.write(ctx)
 		if err != nil && !failing && ctx.Err() == nil {
-			r.cfg.Logger.WarnContext(ctx, "cannot write the history of the queues; retrying for up to an hour", slog.Any("error", err))
+			l.cfg.Logger.WarnContext(ctx, "cannot write the history of the queues; retrying for up to an hour", slog.Any("error", err))
 		}
 		failing = err != nil
 	}
 }
 
 // Flush writes the events so far. It may overlap Run, because a record accepts a batch only once.
-func (r *Recorder) Flush(ctx context.Context) error {
-	r.endBatch(ctx)
-	return r.write(ctx)
+func (l *Log) Flush(ctx context.Context) error {
+	l.endBatch(ctx)
+	return l.write(ctx)
 }
 
 // now estimates the database time without a statement.
-func (r *Recorder) now() time.Time { return r.cfg.Now().Round(0).Add(time.Duration(r.offset.Load())) }
+func (l *Log) now() time.Time { return l.cfg.Now().Round(0).Add(time.Duration(l.offset.Load())) }
 
-func (r *Recorder) syncClock(ctx context.Context) (time.Time, error) {
-	now, err := r.cfg.DatabaseTime(ctx)
+func (l *Log) syncClock(ctx context.Context) (time.Time, error) {
+	now, err := l.cfg.DatabaseTime(ctx)
 	if err == nil {
-		r.offset.Store(int64(now.Sub(r.cfg.Now().Round(0))))
+		l.offset.Store(int64(now.Sub(l.cfg.Now().Round(0))))
 	}
 	return now, err
 }
 
 // dated returns the current batch, dated by its middle. r.mu must be held.
-func (r *Recorder) dated() batch {
-	b := r.current
-	b.start = r.now().Add(-r.cfg.Now().Sub(r.began) / 2).Truncate(Step)
+func (l *Log) dated() batch {
+	b := l.current
+	b.start = l.now().Add(-l.cfg.Now().Sub(l.began) / 2).Truncate(Step)
 	return b
 }
 
 // endBatch moves the current batch to r.pending and returns it.
-func (r *Recorder) endBatch(ctx context.Context) batch {
-	r.mu.Lock()
-	idle := len(r.current.queues) == 0
-	r.mu.Unlock()
+func (l *Log) endBatch(ctx context.Context) batch {
+	l.mu.Lock()
+	idle := len(l.current.queues) == 0
+	l.mu.Unlock()
 	if !idle {
 		call, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		_, _ = r.syncClock(call) // the previous offset serves during an outage
+		_, _ = l.syncClock(call) // the previous offset serves during an outage
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	b := r.dated()
-	r.current = newBatch()
-	r.began = r.cfg.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.dated()
+	l.current = newBatch()
+	l.began = l.cfg.Now()
 	if len(b.queues) > 0 {
-		r.pending = append(r.pending, b)
+		l.pending = append(l.pending, b)
 	}
-	for i, points := len(r.pending)-1, 0; i >= 0; i-- {
+	for i, points := len(l.pending)-1, 0; i >= 0; i-- {
 		// An older batch would overwrite the record of a newer interval.
-		if points > maxPending || b.start.Sub(r.pending[i].start).Abs() > hourRing().span-time.Minute {
-			r.pending = slices.Delete(r.pending, i, i+1)
+		if points > maxPending || b.start.Sub(l.pending[i].start).Abs() > hourRing().span-time.Minute {
+			l.pending = slices.Delete(l.pending, i, i+1)
 		} else {
-			points += len(r.pending[i].queues)
+			points += len(l.pending[i].queues)
 		}
 	}
 	return b
 }
 
 // unwritten returns the pending batches and a copy of the current one.
-func (r *Recorder) unwritten() []batch {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	b := r.dated()
+func (l *Log) unwritten() []batch {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.dated()
 	b.queues = maps.Clone(b.queues)
-	return append(slices.Clone(r.pending), b)
+	return append(slices.Clone(l.pending), b)
 }
 
 // count adds the backlog of some of b's queues, chosen at random, to the pending batch b. Readers
 // derive the backlog of the others from their events, so counts only have to correct the drift.
-func (r *Recorder) count(ctx context.Context, b batch) {
+func (l *Log) count(ctx context.Context, b batch) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	counted := maps.Clone(b.queues)
-	began := r.cfg.Now()
+	began := l.cfg.Now()
 	// Adjusted is only an estimate, so the queues with a negative one come first.
 	ids := slices.SortedStableFunc(maps.Keys(counted), func(x, y int64) int { return cmp.Compare(min(counted[x].Adjusted, 0), min(counted[y].Adjusted, 0)) })
 	for i, id := range ids {
-		if i == maxCounts || r.cfg.Now().Sub(began) > Step/countFactor/2 {
+		if i == maxCounts || l.cfg.Now().Sub(began) > Step/countFactor/2 {
 			break
 		}
-		if st, err := r.cfg.Store.QueueStats(ctx, id, storage.CountUnfinished); err == nil {
+		if st, err := l.cfg.Store.QueueStats(ctx, id, storage.CountUnfinished); err == nil {
 			p := counted[id]
 			p.Backlog = st.Live()
 			p.Peak = st.Live()
@@ -179,35 +179,35 @@ func (r *Recorder) count(ctx context.Context, b batch) {
 			counted[id] = p
 		}
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if i := slices.IndexFunc(r.pending, func(p batch) bool { return p.id == b.id }); i >= 0 {
-		r.pending[i].queues = counted
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if i := slices.IndexFunc(l.pending, func(p batch) bool { return p.id == b.id }); i >= 0 {
+		l.pending[i].queues = counted
 	}
 }
 
 // write adds the pending batches to both rings, one statement at a time.
-func (r *Recorder) write(ctx context.Context) error {
+func (l *Log) write(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	r.mu.Lock()
-	pending := slices.Clone(r.pending)
-	r.mu.Unlock()
+	l.mu.Lock()
+	pending := slices.Clone(l.pending)
+	l.mu.Unlock()
 	for _, b := range pending {
 		for _, g := range []ring{hourRing(), dayRing()} {
-			if err := r.merge(ctx, g, &b); err != nil {
+			if err := l.merge(ctx, g, &b); err != nil {
 				return err
 			}
 		}
-		r.mu.Lock()
-		r.pending = slices.DeleteFunc(r.pending, func(p batch) bool { return p.id == b.id })
-		r.mu.Unlock()
+		l.mu.Lock()
+		l.pending = slices.DeleteFunc(l.pending, func(p batch) bool { return p.id == b.id })
+		l.mu.Unlock()
 	}
 	return nil
 }
 
 // merge adds b to the records of g. It rereads those that another replica has changed meanwhile.
-func (r *Recorder) merge(ctx context.Context, g ring, b *batch) error {
+func (l *Log) merge(ctx context.Context, g ring, b *batch) error {
 	todo := map[string][]int64{}
 	for id := range b.queues {
 		name := g.name(id, b.start)
@@ -215,14 +215,14 @@ func (r *Recorder) merge(ctx context.Context, g ring, b *batch) error {
 	}
 	for len(todo) > 0 {
 		records := map[string]record{}
-		if err := r.get(ctx, g, slices.Collect(maps.Keys(todo)), records); err != nil {
+		if err := l.get(ctx, g, slices.Collect(maps.Keys(todo)), records); err != nil {
 			return err
 		}
 		for name, ids := range todo {
 			if rec := records[name]; rec.add(g, b, ids) {
 				var body bytes.Buffer
 				_ = gob.NewEncoder(&body).Encode(rec) // never fails for this type
-				err := r.cfg.Store.PutRecord(ctx, storage.PutRecordParams{Kind: g.kind(), Name: name, Body: body.Bytes(), IfVersion: rec.version})
+				err := l.cfg.Store.PutRecord(ctx, storage.PutRecordParams{Kind: g.kind(), Name: name, Body: body.Bytes(), IfVersion: rec.version})
 				if errors.Is(err, storage.ErrVersionMismatch) {
 					continue
 				} else if err != nil {
