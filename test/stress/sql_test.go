@@ -84,10 +84,15 @@ func (r *run) sample(ctx context.Context, _ *actor) {
 
 // countAdmitted counts the messages that are leased or not parked, for each stored key with several.
 func (r *run) countAdmitted(ctx context.Context) (map[string]int, error) {
+	admitted := "m.stage < 2"
+	// Setting the clock back makes the expired lease of a parked message look live (D20).
+	if !r.has(clockStep) {
+		admitted += " OR m.state = 1 AND m.lease_end > " + dialects[r.engine.Name].now
+	}
 	rows, err := r.db.Load().QueryContext(ctx, fmt.Sprintf(`SELECT k.name, count(*)
 		FROM %[1]smessage m JOIN %[1]sordering_key k ON k.key_id = m.key_id
-		WHERE m.stage < 2 OR m.state = 1 AND m.lease_end > %[2]s
-		GROUP BY k.key_id, k.name HAVING count(*) > 1`, r.engine.Schema, dialects[r.engine.Name].now))
+		WHERE %[2]s
+		GROUP BY k.key_id, k.name HAVING count(*) > 1`, r.engine.Schema, admitted))
 	if err != nil {
 		return nil, err
 	}
