@@ -30,8 +30,7 @@ func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 				t.Logf("found %s after the lease expired", late)
 				return
 			}
-			// The first ready probe sees the lease, and the next runs when it ends. Otherwise that
-			// probe would come after at least 15 s.
+			// A regular ready probe would come after at least 15 s.
 			require.Less(t, time.Since(claimed), lease+12*time.Second, "%d claims did not find it", n)
 			enqueue(t, c, "q", "y")
 		}

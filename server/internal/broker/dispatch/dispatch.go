@@ -224,6 +224,8 @@ type Dispatcher struct {
 	cancel context.CancelFunc
 	work   taskGroup // goroutines started for queue.run, queue.runProbe and Unclaim
 
+	probeTurns probeTurns
+
 	waiters   atomic.Int64
 	notifies  bool        // the engine supports notifications
 	listening atomic.Bool // notifications are known to arrive

@@ -375,6 +375,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if s.longRescan {
+		q.activeSince = time.Time{}
 		q.delayLongRescan(max(rescanInterval, restFactor*q.d.cfg.Now().Sub(s.sent)))
 	}
 	if err != nil {
@@ -473,7 +474,7 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 	if delivered > 0 {
 		q.retryBackoff = 0
 		q.lastDelivery = now
-		q.delayLongRescan(rescanInterval)
+		q.noteActivity()
 	}
 	q.adaptPollInterval(s.cause, delivered)
 	if q.limit = res.Limit; q.limit != storage.LimitNone {

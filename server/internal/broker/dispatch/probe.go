@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"runtime/debug"
+	"sync"
 	"time"
 
 	"github.com/queuebox/queuebox/server/internal/store/gate"
@@ -23,6 +24,11 @@ const (
 	// probeRetryDelay is the minimum delay after a probe that failed, found a message or saw a lease
 	// about to end.
 	probeRetryDelay = time.Second
+	// A queue is busy once it has had no long rescan for busyProbeInterval, and is then probed at
+	// that interval instead. The busy queues of a replica take turns that are busyProbeGap apart, so
+	// that the cost does not grow with their number.
+	busyProbeInterval = time.Second
+	busyProbeGap      = 50 * time.Millisecond
 )
 
 // maybeProbe starts a ready probe if one is due. The probe runs in the background and searches for
@@ -67,8 +73,10 @@ func (q *queue) runProbe(u gate.User, p storage.ProbeReadyParams, scheduled time
 		// Nobody announces the end of a lease whose replica has stopped.
 		minDelay = min(minDelay, max(res.NextLeaseEnd.Sub(res.Now), probeRetryDelay))
 	}
-	delay := max(restFactor*now.Sub(began), minDelay)
+	rest := restFactor * now.Sub(began)
+	delay := max(rest, minDelay)
 	q.probing = false
+	q.busyProbeAt = now.Add(max(rest, busyProbeInterval))
 	if next := now.Add(min(delay, maxProbeInterval)); !q.probeAt.Before(scheduled) || next.Before(q.probeAt) {
 		q.probeAt = next
 	}
@@ -104,4 +112,41 @@ func (q *queue) delayLongRescan(d time.Duration) {
 	if at := q.d.cfg.Now().Add(d); at.After(q.longRescanAt) {
 		q.longRescanAt = at
 	}
+}
+
+// noteActivity postpones the long rescan because of a new or delivered message. If that keeps
+// happening, only a ready probe can find the expired leases of a replica that has stopped, so
+// noteActivity brings the next probe forward (W7). q.mu must be held.
+func (q *queue) noteActivity() {
+	q.delayLongRescan(rescanInterval)
+	now := q.d.cfg.Now()
+	if q.activeSince.IsZero() {
+		q.activeSince = now
+	}
+	busy := now.Sub(q.activeSince) >= busyProbeInterval
+	if busy && !q.probing && !now.Before(q.busyProbeAt) {
+		q.probeAt = q.d.probeTurns.take(now, q.probeAt)
+	}
+}
+
+// probeTurns gives out the times at which a replica probes its busy queues, in order of request.
+type probeTurns struct {
+	mu   sync.Mutex
+	next time.Time
+}
+
+// take returns the next free turn if it precedes scheduled, and otherwise scheduled. A queue that
+// already has a turn therefore takes no second one.
+func (t *probeTurns) take(now, scheduled time.Time) time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	turn := t.next
+	if turn.Before(now) {
+		turn = now
+	}
+	if !turn.Before(scheduled) {
+		return scheduled
+	}
+	t.next = turn.Add(busyProbeGap)
+	return turn
 }

@@ -77,7 +77,9 @@ type queue struct {
 	pollAt       time.Time // next fallback poll
 	limitAt      time.Time // when the in-flight or rate limit may allow more claims
 	probeAt      time.Time // next search for messages that the cursors skipped
+	busyProbeAt  time.Time // earliest time to which noteActivity may bring probeAt forward
 	longRescanAt time.Time // earliest time of the next long rescan
+	activeSince  time.Time // first new or delivered message since the last long rescan
 	notBefore    time.Time // end of the error backoff
 	lastScanEnd  time.Time // end of the last successful scan
 	lastDelivery time.Time
@@ -286,7 +288,7 @@ func (q *queue) wakeSince(since time.Time) {
 func (q *queue) rewindAndWake(since time.Time) {
 	if !since.IsZero() {
 		q.cursors.rewindAll(since)
-		q.delayLongRescan(rescanInterval)
+		q.noteActivity()
 	}
 	q.invalidate()
 }

@@ -237,6 +237,7 @@ func TestW7HiddenRowsAreFound(t *testing.T) {
 				t.Run(kind, func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
 						h := newCluster(t, true)
+						h.stopBusyProbes()
 						h.advanceCursor(t)
 						time.Sleep(time.Second)
 						h.advanceCursor(t)
@@ -255,6 +256,7 @@ func TestW7HiddenRowsAreFound(t *testing.T) {
 func TestW7EachLeaseOfCrashedReplicaIsFoundWhenItEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
+		h.stopBusyProbes()
 		h.advanceCursor(t)
 		ends := map[int64]time.Time{}
 		for i := range 3 {
@@ -283,6 +285,7 @@ func TestW7EachLeaseOfCrashedReplicaIsFoundWhenItEnds(t *testing.T) {
 func TestW7CursorHidesEarlierRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
+		h.stopBusyProbes()
 		h.advanceCursor(t)
 		time.Sleep(time.Second)
 		h.advanceCursor(t)
@@ -297,6 +300,7 @@ func TestW7CursorHidesEarlierRow(t *testing.T) {
 func TestW7W1WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, false)
+		h.stopBusyProbes()
 		for range 5 {
 			h.advanceCursor(t)
 			time.Sleep(time.Second)
@@ -369,6 +373,7 @@ func later(a, b time.Time) time.Time {
 func TestW7RescanContinuesAfterAFullBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, false)
+		h.stopBusyProbes()
 		h.add(0, func(r *row) { r.priority = 1 })
 		h.claimWithin(t, byWakeUp)
 		for range 50 {
@@ -419,6 +424,7 @@ func TestW7W1SlowStartOfIndexDelaysNoDelivery(t *testing.T) {
 func TestW7LateCommitDuringScanIsFound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
+		h.stopBusyProbes()
 		h.advanceCursor(t)
 		time.Sleep(time.Second)
 		h.withLock(func() { h.slow = 300 * time.Millisecond })
