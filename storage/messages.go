@@ -267,9 +267,9 @@ type ClaimResult struct {
 	DueEnd bool
 	// FirstDue and FirstDuePosition locate the earliest message from [ClaimParams.DueFrom] on that
 	// was due but still delayed when the claim began, even if another session had locked it. A due
-	// message keeps its ready time when a claim moves it to the ready set, so the caller MUST keep
-	// its cursors at or before this point. FirstDue is zero if there is no such message or the
-	// backend ignores cursors. A backend may leave the position zero.
+	// message keeps its ready time when a claim moves it to the ready set, so cursors that pass this
+	// point can hide it. FirstDue is zero if there is no such message or the backend ignores cursors.
+	// A backend may leave the position zero.
 	FirstDue         time.Time
 	FirstDuePosition int64
 	// NextReady is the earliest ready time of any delayed message, or zero if there is none. It is

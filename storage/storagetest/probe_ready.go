@@ -177,9 +177,8 @@ func claimDueEnd(t *testing.T, e *env) {
 	for range 3 {
 		res := claim(from)
 		require.Len(t, res.Calls[0].Messages, 1)
-		if res.DueEnd {
-			from = e.now
-		}
+		require.True(t, res.DueEnd, "the first claim moves the few due messages to the ready set")
+		from = e.now
 		e.advance(t, time.Second)
 	}
 	e.enqueueN(t, 300, delay(time.Second))

@@ -341,6 +341,7 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 			unselected = append(unselected, m)
 		}
 	}
+	k.res.DueEnd = !moreDue
 	k.res.More = len(ready) >= limit || moreDue || truncated
 	k.res.End = !k.res.More && len(unselected) == 0
 	return selected, k.moveDue(ctx, unselected)

@@ -18,6 +18,9 @@ const (
 	// because this replica may never find the message: another replica may have renewed the lease or
 	// claimed the message.
 	pinTTL = 3 * time.Second
+	// maxDueWait is how long the cursors wait at a due message whose row stays locked. Another
+	// replica's scan holds it only briefly, but a row-lock worker can hold it for hours.
+	maxDueWait = 3 * time.Second
 	// A message is committed some time after its ready time is assigned, so a cursor could pass it
 	// before it becomes visible. Cursors therefore stay at least minCursorLag behind the database
 	// clock. Rescans catch slower commits.
@@ -77,6 +80,7 @@ type cursors struct {
 	// for messages whose delay has elapsed. due is zero if unknown.
 	due         time.Time
 	duePosition int64
+	dueWait     dueWait
 	// pins holds the messages whose lease recently expired, keyed by position. For pinTTL after the
 	// expiry, every scan starts early enough to include them.
 	pins     map[int64]pin
@@ -112,6 +116,27 @@ type pin struct {
 	until    time.Time // local time at which the pin expires
 }
 
+// dueWait limits the time for which the cursors wait at one locked due message.
+type dueWait struct {
+	awaited   sortKey
+	since     time.Time // database time of the first scan that reported awaited
+	abandoned sortKey   // the cursors no longer wait at or before this point
+}
+
+// expired reports whether the cursors may pass the due message at p. A scan at database time now
+// has found that message, and left no due messages except locked ones.
+func (w *dueWait) expired(p sortKey, now time.Time) bool {
+	switch {
+	case !w.abandoned.before(p):
+	case p != w.awaited:
+		w.awaited = p
+		w.since = now
+	case now.Sub(w.since) >= maxDueWait:
+		w.abandoned = p
+	}
+	return !w.abandoned.before(p)
+}
+
 // reset discards all cursors. It also stops a running ready probe (see maybeProbe) from creating
 // new ones. That probe searches only up to the discarded cursors, so a cursor created from its
 // result could skip claimable messages that it never examined.
@@ -120,6 +145,7 @@ func (c *cursors) reset() {
 	c.pins = nil
 	c.due = time.Time{}
 	c.duePosition = 0
+	c.dueWait = dueWait{}
 	c.recent = time.Time{}
 	c.probeValid = false
 }
@@ -255,7 +281,7 @@ func (c *cursors) beginProbe() {
 
 // end moves the cursors to where a scan that started at from has stopped, because every earlier
 // message was claimed or unavailable. The cursors stay at least minCursorLag behind the database
-// clock, and do not pass a message that was still delayed.
+// clock, and wait at a message that was still delayed.
 //
 // If the database clock was set back, new messages sort before the cursors. In that case end
 // discards the cursors and returns false, and the caller must scan again (D20).
@@ -321,10 +347,21 @@ func (c *cursors) end(from []storage.ScanCursor, res storage.ClaimResult) (valid
 		cur.sortKey = advance(cur.sortKey, p)
 	}
 	if !res.FirstDue.IsZero() {
-		// This scan or another replica's may move messages to the ready set from this point on.
-		c.rewindTo(sortKey{res.FirstDue.UnixMicro(), res.FirstDuePosition})
+		c.waitAtFirstDue(res)
 	}
 	return true
+}
+
+// waitAtFirstDue moves the cursors back to the first due message, because this scan or another
+// replica's may move messages to the ready set from that point on. Every scan rereads what follows
+// (C12), so a row that stays locked is left to the long rescans and the ready probe.
+func (c *cursors) waitAtFirstDue(res storage.ClaimResult) {
+	first := sortKey{res.FirstDue.UnixMicro(), res.FirstDuePosition}
+	if res.DueEnd && c.dueWait.expired(first, res.Now) {
+		c.markUnchecked(res.FirstDue)
+		return
+	}
+	c.rewindTo(first)
 }
 
 // sortsAfter reports whether m follows o in claim order.

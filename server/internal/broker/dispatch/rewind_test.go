@@ -596,6 +596,36 @@ func TestW7IdleQueueFindsUnlockedRows(t *testing.T) {
 	}
 }
 
+// A row-lock worker can hold a due message for hours. Scans must not reread all later messages for
+// that long, and must still find the message when it is released.
+func TestC12W7CursorsPassLockedDueMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t, true)
+		var held []*row
+		for range 3 {
+			held = append(held, h.add(time.Minute, func(r *row) {
+				r.delayed = true
+				r.locked = true
+			}))
+		}
+		h.keepBusy(t, 5*time.Second)
+		h.withLock(func() { h.claims = nil })
+		began := h.now()
+		h.keepBusy(t, 5*time.Second)
+		h.withLock(func() {
+			for _, p := range h.claims {
+				require.WithinRange(t, p.ScanFrom[0].ReadyTime, began.Add(-time.Second), h.now())
+			}
+			for _, r := range held {
+				r.locked = false
+			}
+		})
+		for _, r := range held {
+			require.Equal(t, r.position, h.claimWithin(t, 2*time.Second))
+		}
+	})
+}
+
 // An idle queue rescans only recent rows, and does so less often if scans are slow.
 func TestC12W7LongRescansAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
