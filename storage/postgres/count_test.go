@@ -40,5 +40,5 @@ func TestL4CountPlans(t *testing.T) {
 	st, err := d.store.QueueStats(t.Context(), q.ID, storage.CountOptions{})
 	require.NoError(t, err)
 	require.InEpsilon(t, 12_000, st.Live(), 0.05)
-	require.Equal(t, storage.SetOf(storage.StatusReady), st.Estimated)
+	require.Equal(t, storage.SetOf(storage.StatusReady, storage.StatusRunning, storage.StatusLeaseExpired), st.Estimated)
 }

@@ -18,6 +18,8 @@ func countTests() []testCase {
 		{name: "L3_G3_delayed_members_of_a_full_group_are_not_blocked", clocks: settable, run: countsOfMembers},
 		{name: "L4_small_classes_and_ages_are_exact_beside_an_estimate", clocks: settable, run: countsBesideFlood},
 		{name: "L4_estimate_includes_older_messages_behind_the_front", clocks: settable, run: countsBehindFront},
+		{name: "L4_leases_at_the_end_of_a_page_are_counted", clocks: settable, run: countsOfCutLeases},
+		{name: "L4_leases_behind_the_front_make_an_estimate", clocks: settable, run: countsOfHiddenLeases},
 		{name: "L4_finished_messages_are_estimated", clocks: settable, run: countsOfFinished},
 		{name: "L4_messages_that_fall_due_are_estimated", clocks: settable, run: countsOfDue},
 		{name: "L4_age_includes_members_that_wait_for_a_slot", clocks: settable, run: ageOfMembers},
@@ -211,7 +213,7 @@ func countsBesideFlood(t *testing.T, e *env) {
 	st := e.estimate(t)
 	requireAbout(t, &st, storage.StatusReady, 798, st.Ready)
 	require.Equal(t, [2]int64{5, 4}, [2]int64{st.Running, st.Scheduled})
-	require.False(t, st.Estimated.Has(storage.StatusRunning))
+	require.False(t, st.Estimated.Has(storage.StatusScheduled))
 	require.LessOrEqual(t, st.Live()-st.Margin, int64(807), "the low end")
 	sameTime(t, began, st.OldestReady, "the oldest message has the lowest priority")
 	sameTime(t, began, st.OldestClaim, "oldest claim")
@@ -228,6 +230,23 @@ func countsBehindFront(t *testing.T, e *env) {
 	e.enqueueN(t, 60, delay(time.Minute))
 	st = e.estimate(t)
 	requireAbout(t, &st, storage.StatusScheduled, 360, st.Scheduled)
+}
+
+// The urgent messages leave room in the first page for only one of the leases.
+func countsOfCutLeases(t *testing.T, e *env) {
+	e.enqueueN(t, 300)
+	e.claimAs(t, "A", 3, time.Hour)
+	e.enqueueN(t, smallLimit-1, priority(5))
+	require.EqualValues(t, 3, e.estimate(t).Running)
+}
+
+func countsOfHiddenLeases(t *testing.T, e *env) {
+	e.enqueueN(t, 300)
+	e.claimAs(t, "A", 2, time.Second)
+	e.advance(t, time.Minute)
+	e.claimAs(t, "B", 1, time.Hour) // moves the expired leases behind the backlog (C9)
+	st := e.estimate(t)
+	require.True(t, st.LeaseExpired == 2 || st.Estimated.Has(storage.StatusLeaseExpired))
 }
 
 func countsOfFinished(t *testing.T, e *env) {

@@ -51,6 +51,16 @@ type Page struct {
 	NextPriority int64
 }
 
+// raiseLeases includes the leases of a page that starts at the last priority of p.
+func (p *Page) raiseLeases(front *Page) {
+	if front.NextPriority < p.NextPriority {
+		return // it includes lower priorities, which the next page counts
+	}
+	p.Running = max(p.Running, front.Running)
+	p.LeaseExpired = max(p.LeaseExpired, front.LeaseExpired)
+	p.addTimes(&front.Tally)
+}
+
 // NoPriority is the Page.NextPriority of a part that is not read in order of priority.
 const NoPriority = math.MinInt32 - 1
 
@@ -135,6 +145,8 @@ type tableCount struct {
 
 	// partial holds the statuses of which there may be messages that were not read.
 	partial storage.StatusSet
+	// likely holds the statuses whose messages are normally, but not certainly, all among those read.
+	likely storage.StatusSet
 	// landmarks are ids near which the queue has messages.
 	landmarks []int64
 	margin    int64 // as in storage.QueueStats
@@ -156,7 +168,7 @@ func Count(ctx context.Context, c Counter, first *FirstPages, limit int64) (stor
 			return st, err
 		}
 		sum.add(&n.Tally)
-		st.Estimated |= n.partial
+		st.Estimated |= n.partial | n.likely
 		if Part(table) == PartLive {
 			st.Margin = n.margin
 		}
@@ -221,7 +233,7 @@ func countTable(ctx context.Context, c Counter, table Part, first *Page, limit i
 }
 
 // countStages counts the front of each stage. A small stage is therefore exact beside a large one.
-// So are the oldest times and the leased messages, which are at the front of their priority.
+// The oldest times are at the front of their priority, and normally so are the leased messages.
 func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ error) {
 	delayed := storage.SetOf(storage.StatusScheduled, storage.StatusRetrying)
 	leased := storage.SetOf(storage.StatusRunning, storage.StatusLeaseExpired)
@@ -239,10 +251,20 @@ func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ e
 			if err != nil {
 				return n, err
 			}
-			n.add(&page.Tally)
 			if page.Scanned < rows {
+				n.add(&page.Tally)
 				break
 			}
+			leases := page.Running + page.LeaseExpired
+			if stage == PartReady && leases > 0 {
+				// The page may have ended among the leases of its last priority.
+				front, err := c.Page(ctx, stage, int32(page.NextPriority+1), max(limit/10, 1))
+				if err != nil {
+					return n, err
+				}
+				page.raiseLeases(&front)
+			}
+			n.add(&page.Tally)
 			if i == 0 {
 				n.landmarks = append(n.landmarks, page.FirstID, page.LastID)
 			}
@@ -253,10 +275,11 @@ func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ e
 				n.partial |= delayed
 			case stage == PartDelayed:
 				n.partial |= delayed | storage.SetOf(storage.StatusReady)
-			case page.Ready == 0:
+			case 2*leases > rows:
 				n.partial |= leased | storage.SetOf(storage.StatusReady)
 			default:
 				n.partial |= storage.SetOf(storage.StatusReady)
+				n.likely |= leased // an expired lease, for example, goes to the back (C9)
 			}
 			priority = page.NextPriority
 			rows = max(limit/10, 1)

@@ -101,7 +101,7 @@ func TestL4EstimatesOfBacklogs(t *testing.T) {
 				require.InDelta(t, want, st.Ready, 1.5*tt.tolerance*float64(want))
 				require.LessOrEqual(t, st.Live()-st.Margin, want, "the low end")
 				require.Less(t, st.Margin, want/3)
-				require.True(t, st.Ready == want || st.Estimated == storage.SetOf(storage.StatusReady))
+				require.True(t, st.Ready == want || st.Estimated.Has(storage.StatusReady))
 				require.LessOrEqual(t, b.read, tt.read)
 			}
 		})
