@@ -107,12 +107,8 @@ func (c counter) Page(ctx context.Context, part core.Part, maxPriority int32, li
 		err = c.read(ctx, s.sql.CountDelayed.one(args, &page))
 		page.NextPriority = core.NoPriority
 	case core.PartParked:
-		// Parked messages are indexed by key, and there can be any number of keys.
-		var keyed bool
-		err = c.read(ctx, s.sql.CountHasKeys.one(queueArgs{QueueID: c.queueID}, &keyed))
-		if keyed {
-			page = core.Page{Scanned: limit, NextPriority: core.NoPriority}
-		}
+		err = c.read(ctx, s.sql.CountParked.one(args, &page))
+		page.NextPriority = core.NoPriority
 	default:
 		return c.finished(ctx, part, limit)
 	}

@@ -20,7 +20,7 @@ func TestL4CountPlans(t *testing.T) {
 		"count_live":             {id, "100"},
 		"count_ready":            {id, "100", "2147483647"},
 		"count_delayed":          {id, "100"},
-		"count_has_keys":         {id},
+		"count_parked":           {id, "100"},
 		"count_queue":            {id, "100", "100", "100", "'0'"},
 		"count_extent":           {id, "'message'"},
 		"count_sample_live":      probes,

@@ -211,7 +211,7 @@ type statements struct {
 	CountLive            statement[countPageArgs, core.Page]
 	CountReady           statement[countReadyArgs, core.Page]
 	CountDelayed         statement[countPageArgs, core.Page]
-	CountHasKeys         statement[queueArgs, bool]
+	CountParked          statement[countPageArgs, core.Page]
 	CountExtent          statement[countExtentArgs, core.Extent]
 	CountSampleLive      statement[countSampleArgs, countSampleRow]
 	CountSampleCompleted statement[countSampleArgs, countFinishedSampleRow]

@@ -1,6 +1,7 @@
 package storagetest
 
 import (
+	"strconv"
 	"testing"
 	"time"
 
@@ -20,6 +21,7 @@ func countTests() []testCase {
 		{name: "L4_estimate_includes_older_messages_behind_the_front", clocks: settable, run: countsBehindFront},
 		{name: "L4_leases_at_the_end_of_a_page_are_counted", clocks: settable, run: countsOfCutLeases},
 		{name: "L4_leases_behind_the_front_make_an_estimate", clocks: settable, run: countsOfHiddenLeases},
+		{name: "L4_a_few_blocked_messages_show_in_a_flood", clocks: settable, run: countsOfFewBlocked},
 		{name: "L4_finished_messages_are_estimated", clocks: settable, run: countsOfFinished},
 		{name: "L4_messages_that_fall_due_are_estimated", clocks: settable, run: countsOfDue},
 		{name: "L4_age_includes_members_that_wait_for_a_slot", clocks: settable, run: ageOfMembers},
@@ -247,6 +249,21 @@ func countsOfHiddenLeases(t *testing.T, e *env) {
 	e.claimAs(t, "B", 1, time.Hour) // moves the expired leases behind the backlog (C9)
 	st := e.estimate(t)
 	require.True(t, st.LeaseExpired == 2 || st.Estimated.Has(storage.StatusLeaseExpired))
+}
+
+func countsOfFewBlocked(t *testing.T, e *env) {
+	for _, otherKeys := range []int{0, smallLimit} {
+		e := e.withQueue(e.newQueue(t, settings()))
+		e.enqueueN(t, 400)
+		for i := range otherKeys {
+			e.enqueueOne(t, ordered(strconv.Itoa(i)))
+		}
+		e.enqueueN(t, 3, ordered("last"))
+		e.enqueueN(t, 400)
+		st := e.estimate(t)
+		require.Positive(t, st.Blocked)
+		require.True(t, st.Blocked == 2 || st.Estimated.Has(storage.StatusBlocked))
+	}
 }
 
 func countsOfFinished(t *testing.T, e *env) {

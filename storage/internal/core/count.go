@@ -74,8 +74,8 @@ type Extent struct {
 // Counter reads the messages of one queue. An id is a number that increases with the position.
 type Counter interface {
 	// Page counts the first limit rows of a part. If the part has an order by priority, it starts
-	// at maxPriority. If the engine cannot find the rows at a bounded cost, it returns a full page
-	// with no counts.
+	// at maxPriority. If the engine cannot find all those rows at a bounded cost, it returns a full
+	// page with the counts of those that it found.
 	Page(ctx context.Context, part Part, maxPriority int32, limit int64) (Page, error)
 	// Extent describes a table.
 	Extent(ctx context.Context, table Part) (Extent, error)
@@ -152,6 +152,17 @@ type tableCount struct {
 	margin    int64 // as in storage.QueueStats
 }
 
+// ruleOutZero reports one ready or blocked message if none was found but some may exist. Diagnoses,
+// alerts and autoscalers take zero to mean that nothing waits.
+func (n *tableCount) ruleOutZero() {
+	for _, status := range []storage.Status{storage.StatusReady, storage.StatusBlocked} {
+		if have := n.number(status); *have == 0 && n.partial.Has(status) {
+			*have = 1
+			n.margin++
+		}
+	}
+}
+
 // FirstPages holds the first page of each table. A page that was not asked for is zero.
 type FirstPages struct{ Live, Completed, Dead Page }
 
@@ -167,6 +178,7 @@ func Count(ctx context.Context, c Counter, first *FirstPages, limit int64) (stor
 		if err != nil {
 			return st, err
 		}
+		n.ruleOutZero()
 		sum.add(&n.Tally)
 		st.Estimated |= n.partial | n.likely
 		if Part(table) == PartLive {

@@ -190,12 +190,24 @@ func (all sample) estimate(counted *tableCount) tableCount {
 		}
 	}
 	for i := range all {
-		out.addTimes(&all[i].found)
+		out.addSeen(&all[i].found)
 	}
 	_, margin := all.sum(raised)
 	out.partial |= raised
 	out.margin = min(margin, out.total()-counted.total())
 	return out
+}
+
+// addSeen includes the times of sampled messages, and keeps their statuses from being zero if they
+// had too few hits for an estimate.
+func (n *tableCount) addSeen(found *Tally) {
+	n.addTimes(found)
+	for _, status := range countedStatuses() {
+		if have := n.number(status); *have == 0 && *found.number(status) > 0 {
+			*have = 1
+			n.partial |= storage.SetOf(status)
+		}
+	}
 }
 
 // conclusive reports whether an estimate is precise, and large against what the probes may have

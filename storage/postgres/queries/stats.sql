@@ -58,10 +58,30 @@ FROM c CROSS JOIN (
 -- Index: message_delayed.
 {{count_page (print "m.stage = " stage.delayed) "m.ready_time, m.position"}}
 
--- name: count_has_keys
--- Reports whether a queue has an ordering key or a group, without which no message is parked.
--- Index: ordering_key_name_key.
-SELECT (SELECT true FROM queuebox.ordering_key k WHERE k.queue_id = :queue_id::bigint ORDER BY k.name LIMIT 1) IS NOT NULL
+-- name: count_parked
+-- Counts up to :limit parked messages. They are indexed only by key, so this reads those of the first
+-- :limit keys, and reports a full page if the queue may have more keys.
+-- Indexes: ordering_key_name_key, message_parked, message_deferred.
+WITH c AS MATERIALIZED (SELECT clock_timestamp() AS now),
+k AS MATERIALIZED (
+    SELECT o.key_id FROM queuebox.ordering_key o WHERE o.queue_id = :queue_id::bigint
+    ORDER BY o.name LIMIT :limit::bigint
+)
+SELECT greatest(count(*), (SELECT count(*) FROM k)) AS scanned, min(s.position) / 4 AS first_id, max(s.position) / 4 AS last_id,
+    min(s.priority)::bigint - 1 AS next_priority,
+    {{count_columns}}
+FROM c CROSS JOIN (
+    SELECT p.* FROM k CROSS JOIN LATERAL (
+        (SELECT {{count_rows}}
+        FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}}
+        ORDER BY m.position LIMIT :limit::bigint)
+        UNION ALL
+        (SELECT {{count_rows}}
+        FROM queuebox.message m WHERE m.key_id = k.key_id AND {{is_deferred}}
+        ORDER BY m.ready_time, m.position LIMIT :limit::bigint)
+    ) p
+    LIMIT :limit::bigint
+) s
 
 -- part: completed_cutoff
 -- The time after which the completed messages that queue q retains have finished.
