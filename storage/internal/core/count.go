@@ -30,6 +30,8 @@ const (
 	priorityPages = 16
 	// sparseFactor is how many times the limit are counted if the messages are too sparse to sample.
 	sparseFactor = 25
+	// denseFactor is how many times larger a second sample is, which is taken near max_messages.
+	denseFactor = 10
 )
 
 // Tally is the result of a statement that counts messages.
@@ -152,6 +154,9 @@ type tableCount struct {
 	margin    int64 // as in storage.QueueStats
 }
 
+// low returns the low end of the total.
+func (n *tableCount) low() int64 { return n.total() - n.margin }
+
 // ruleOutZero reports one ready or blocked message if none was found but some may exist. Diagnoses,
 // alerts and autoscalers take zero to mean that nothing waits.
 func (n *tableCount) ruleOutZero() {
@@ -221,27 +226,79 @@ func countTable(ctx context.Context, c Counter, table Part, first *Page, limit i
 		return n, err
 	}
 	n.landmarks = append(n.landmarks, first.FirstID, first.LastID, extent.FirstID, extent.LastID)
-	all := newSample(n.landmarks, limit)
-	if err := all.take(ctx, c, table, limit); err != nil {
-		return n, err
-	}
-	estimate := all.estimate(&n)
-
-	// If few ids belong to the queue, the sample says little. Such a queue is usually small enough to
-	// count. Counting up to max_messages keeps that limit in force if it is not.
-	limit *= sparseFactor
+	s := survey{c: c, table: table, limit: limit, counted: n, all: newSample(n.landmarks, limit)}
 	if table == PartLive {
-		limit = max(limit, extent.MaxMessages)
+		s.maxMessages = extent.MaxMessages
 	}
-	if all.conclusive(&estimate) || estimate.total()-estimate.margin >= limit {
-		return estimate, nil
+	err = s.run(ctx)
+	return s.estimate, err
+}
+
+// survey estimates a queue's rows in a table, and reads more only while the estimate is too vague.
+type survey struct {
+	c                  Counter
+	table              Part
+	limit, maxMessages int64
+
+	counted, estimate tableCount
+	all               sample
+}
+
+func (s *survey) run(ctx context.Context) error {
+	if err := s.sample(ctx, s.limit); err != nil {
+		return err
 	}
-	more, err := c.Page(ctx, table, math.MaxInt32, limit)
-	if err != nil || more.Scanned < limit {
-		return tableCount{Tally: more.Tally}, err
+	// If few ids belong to the queue, the sample says little. Such a queue is usually small enough to
+	// count. So is one that may have reached a max_messages of this size.
+	rows := sparseFactor * s.limit
+	if s.estimate.low() < rows && (!s.all.conclusive(&s.estimate) || s.doubt() > 0) {
+		if err := s.count(ctx, rows); err != nil {
+			return err
+		}
 	}
-	n.raise(&more.Tally)
-	return all.estimate(&n), nil
+	// The doubt is the amount by which the queue could exceed max_messages (L3).
+	tolerance := s.maxMessages / 10
+	if s.doubt() <= tolerance {
+		return nil
+	}
+	if err := s.sample(ctx, denseFactor*s.limit); err != nil {
+		return err
+	}
+	if s.doubt() <= tolerance {
+		return nil
+	}
+	return s.count(ctx, s.maxMessages)
+}
+
+// doubt returns the distance between the ends of the estimate if max_messages lies between them, and
+// otherwise zero.
+func (s *survey) doubt() int64 {
+	low := s.estimate.low()
+	high := s.all.high(&s.estimate)
+	if low < s.maxMessages && s.maxMessages <= high {
+		return high - low
+	}
+	return 0
+}
+
+// sample improves the estimate by looking up about three fifths of limit ids.
+func (s *survey) sample(ctx context.Context, limit int64) error {
+	err := s.all.take(ctx, s.c, s.table, limit)
+	s.estimate = s.all.estimate(&s.counted)
+	return err
+}
+
+// count improves the estimate by counting up to limit rows.
+func (s *survey) count(ctx context.Context, limit int64) error {
+	page, err := s.c.Page(ctx, s.table, math.MaxInt32, limit)
+	if page.Scanned < limit {
+		s.counted = tableCount{Tally: page.Tally}
+		s.all = nil
+	} else {
+		s.counted.raise(&page.Tally)
+	}
+	s.estimate = s.all.estimate(&s.counted)
+	return err
 }
 
 // countStages counts the front of each stage. A small stage is therefore exact beside a large one.

@@ -119,6 +119,27 @@ func TestL3SparseBacklogIsCountedUpToItsLimit(t *testing.T) {
 	require.Equal(t, b.maxMessages, st.Live()-st.Margin)
 }
 
+func TestL3BacklogAmongOthersReachesItsLimit(t *testing.T) {
+	for _, tt := range []struct{ size, limit, read int64 }{
+		{100_000, 100_000, 130_000},
+		{11_500_000, 10_000_000, 100_000},
+	} {
+		for first := range int64(10) {
+			b := backlog{runs: []run{{1 + first*7919, tt.size, 1, 20}}, maxMessages: tt.limit}
+			st := b.stats(t)
+			require.GreaterOrEqual(t, st.Live()-st.Margin, tt.limit)
+			require.LessOrEqual(t, st.Live()-st.Margin, tt.size)
+			require.LessOrEqual(t, b.read, tt.read)
+		}
+	}
+}
+
+func TestL4DistantLimitAddsNoCost(t *testing.T) {
+	b := backlog{runs: []run{{1, 2e6, 1, 200}}, maxMessages: 1e7}
+	b.stats(t)
+	require.LessOrEqual(t, b.read, int64(280_000))
+}
+
 // endlessPriorities is a backlog in which every page of ready messages leads to another.
 type endlessPriorities struct{ backlog }
 

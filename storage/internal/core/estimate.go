@@ -210,14 +210,24 @@ func (n *tableCount) addSeen(found *Tally) {
 	}
 }
 
+// missed returns the number of messages that the probes of one stratum may have missed.
+func (all sample) missed() (n int64) {
+	for i := range all {
+		if s := &all[i]; s.probes < s.width {
+			n = max(n, int64(minHits*s.weight()))
+		}
+	}
+	return n
+}
+
+// high returns the high end of an estimate's total.
+func (all sample) high(estimate *tableCount) int64 {
+	_, margin := all.sum(storage.SetOf(countedStatuses()...))
+	return estimate.total() + margin + all.missed()
+}
+
 // conclusive reports whether an estimate is precise, and large against what the probes may have
 // missed.
 func (all sample) conclusive(estimate *tableCount) bool {
-	var missed float64
-	for i := range all {
-		if s := &all[i]; s.probes < s.width {
-			missed = max(missed, minHits*s.weight())
-		}
-	}
-	return max(missed, float64(estimate.margin)) <= float64(estimate.total())/4
+	return max(all.missed(), estimate.margin) <= estimate.total()/4
 }
