@@ -9,6 +9,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/duration"
 	"github.com/queuebox/queuebox/server/internal/telemetry/history"
+	"github.com/queuebox/queuebox/storage"
 )
 
 // period is a span of history that the queue page offers.
@@ -69,7 +70,7 @@ type unit struct {
 func peakBacklog(p point, _ float64) float64 { return float64(p.Peak) }
 
 // queueCharts draws h. The backlog ends with the current count, which is more recent than h.
-func queueCharts(h history.Series, p period, backlog int64) charts {
+func queueCharts(h history.Series, p period, st *storage.QueueStats) charts {
 	out := charts{Period: p}
 	if len(h.Points) == 0 {
 		return out
@@ -79,7 +80,7 @@ func queueCharts(h history.Series, p period, backlog int64) charts {
 	}
 	h.Points = slices.Clone(h.Points)
 	last := &h.Points[len(h.Points)-1]
-	last.Peak = max(last.Peak, backlog)
+	last.Peak = max(last.Peak, st.Live())
 	sum := h.Total()
 	wait := func(d time.Duration) string { return duration.Format(d.Round(time.Millisecond)) }
 	failures := newChart("Failures", h, p.span, []unit{{"per " + duration.Format(h.Step), 1}},
@@ -95,8 +96,7 @@ func queueCharts(h history.Series, p period, backlog int64) charts {
 		}
 	}
 	out.List = []chart{
-		newChart("Backlog", h, p.span, []unit{{"messages", 1}},
-			measure{"Unfinished", "active", number(backlog) + " now, " + number(sum.Peak) + " at most", peakBacklog}),
+		backlogChart(h, p, st, sum.Peak),
 		newChart("Throughput", h, p.span, []unit{{"per second", 1}, {"per minute", 60}},
 			measure{"Enqueued", "active", number(sum.Enqueued), func(p point, s float64) float64 { return float64(p.Enqueued) / s }},
 			measure{"Completed", "good", number(sum.Completed), func(p point, s float64) float64 { return float64(p.Completed) / s }}),
@@ -106,6 +106,19 @@ func queueCharts(h history.Series, p period, backlog int64) charts {
 			measure{"Mean", "active", wait(sum.MeanWait()), func(p point, _ float64) float64 { return p.MeanWait().Seconds() }}),
 	}
 	return out
+}
+
+// backlogChart draws the number of unfinished messages. The history does not record which of its
+// counts were estimates, so every large one is marked.
+func backlogChart(h history.Series, p period, st *storage.QueueStats, peak int64) chart {
+	now := countText(*st, "ready", "scheduled", "retrying", "blocked", "running", "lease-expired")
+	most := statusCount{Count: peak, Estimated: peak >= storage.DefaultCountLimit}
+	name := "messages"
+	if most.Estimated {
+		name = "messages, estimated"
+	}
+	return newChart("Backlog", h, p.span, []unit{{name, 1}},
+		measure{"Unfinished", "active", now + " now, " + most.Text() + " at most", peakBacklog})
 }
 
 // sparkline charts the recent number of unfinished messages.

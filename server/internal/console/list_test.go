@@ -11,6 +11,7 @@ import (
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -68,4 +69,20 @@ func TestEstimatesAreMarked(t *testing.T) {
 	require.Contains(t, string(page), "<b>~10,000,000</b>")
 	require.Contains(t, string(page), "<b>12</b>")
 	require.Equal(t, "~10,000,012", countText(st, "ready", "running"))
+}
+
+func TestBacklogChartMarksEstimates(t *testing.T) {
+	end := time.Now()
+	for want, tt := range map[string]struct {
+		peak int64
+		now  storage.QueueStats
+	}{
+		"messages: 5 now, 9,999 at most":                    {9999, storage.QueueStats{Ready: 5}},
+		"messages, estimated: 5 now, ~50,000 at most":       {50_000, storage.QueueStats{Ready: 5}},
+		"messages, estimated: ~20,000 now, ~20,000 at most": {0, storage.QueueStats{Blocked: 20_000, Estimated: storage.SetOf(storage.StatusBlocked)}},
+	} {
+		h := history.Series{Start: end.Add(-history.Step), End: end, Step: history.Step, Points: []history.Point{{Peak: tt.peak}}}
+		c := queueCharts(h, periods()[0], &tt.now).List[0]
+		require.Equal(t, want, c.Unit+": "+c.Series[0].Summary)
+	}
 }

@@ -39,7 +39,7 @@ func (c *console) message(r *request) error {
 		Explanation *diagnosis.Explanation // nil for a finished message
 		// Backlog is the queue's number of ready messages. It is set only if the messages ahead of
 		// this one were not counted; see largeBacklog.
-		Backlog         int64
+		Backlog         string
 		Causes          []finding
 		Timeline        []event
 		Actions         []bulkOp
@@ -50,7 +50,7 @@ func (c *console) message(r *request) error {
 		x := diagnosis.Explanation{Claimable: true}
 		ready := m.State == storage.StatePending && !m.Blocked && !m.ReadyTime.After(r.Now) && m.ExpireTime.IsZero()
 		if ready && !s.Paused && s.Stats.Ready > largeBacklog && r.Param("ahead") == "" {
-			page.Backlog = s.Stats.Ready
+			page.Backlog = countText(s.Stats, "ready")
 		} else if x, err = c.Diagnoser.ExplainMessage(r.ctx, r.caller, api.Target{Queue: r.Queue, MessageID: id}); err != nil {
 			return err
 		}

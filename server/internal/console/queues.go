@@ -100,7 +100,7 @@ func (c *console) queue(r *request) error {
 		Charts    charts
 		Settings  []settingValue
 		Overrides map[string]storage.GroupLimit
-	}{&s, queueCharts(history, p, s.Stats.Live()), settingValues(&q.QueueSettings), q.GroupOverrides.Map()})
+	}{&s, queueCharts(history, p, &s.Stats), settingValues(&q.QueueSettings), q.GroupOverrides.Map()})
 }
 
 func (c *console) setPaused(paused bool) func(*request) error {
