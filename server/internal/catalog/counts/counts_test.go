@@ -201,3 +201,50 @@ func TestA17EnqueuesDoNotWaitForALargeCount(t *testing.T) {
 		time.Sleep(store.took)
 	})
 }
+
+// manyQueues is a database of 1,000 queues, each of which takes 10 ms to count. Only the one with id
+// 1 can have messages.
+type manyQueues struct {
+	storage.Inspector
+
+	ready, counts atomic.Int64
+}
+
+func (s *manyQueues) QueueStats(_ context.Context, id int64, _ storage.CountOptions) (storage.QueueStats, error) {
+	s.counts.Add(1)
+	time.Sleep(10 * time.Millisecond)
+	st := storage.QueueStats{AsOf: time.Now()}
+	if id == 1 {
+		st.Ready = s.ready.Load()
+	}
+	return st, nil
+}
+
+func (s *manyQueues) newCache(t *testing.T) *Cache {
+	t.Helper()
+	all := make([]storage.Queue, 1000)
+	for i := range all {
+		all[i] = storage.Queue{ID: int64(i + 1), Name: "q"}
+	}
+	list := func(context.Context) ([]storage.Queue, error) { return all, nil }
+	return New(t.Context(), Config{Store: s, List: list, Now: time.Now})
+}
+
+func TestA17OldTotalRefusesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &manyQueues{}
+		store.ready.Store(100)
+		c := store.newCache(t)
+		fits := func() bool {
+			_, ok, err := c.ReserveTotal(t.Context(), Patterns("").With("*"), 1, 100)
+			require.NoError(t, err)
+			return ok
+		}
+		require.False(t, fits())
+		store.ready.Store(0) // another replica has drained the queue
+		time.Sleep(sizeTTL)
+		before := store.counts.Load()
+		require.True(t, fits())
+		require.Equal(t, before+1, store.counts.Load())
+	})
+}

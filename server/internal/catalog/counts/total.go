@@ -1,14 +1,21 @@
 package counts
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/queuebox/queuebox/server/auth"
 )
 
-// queueRows is the cost of counting an empty queue, as a number of rows.
-const queueRows = 500
+const (
+	// queueRows is the cost of counting an empty queue, as a number of rows.
+	queueRows = 500
+	// recountedQueues limits the queues that a refusal counts again. A principal at its quota could
+	// otherwise keep the database busy with thousands of counts.
+	recountedQueues = 10
+)
 
 // Patterns selects queues. It holds patterns of grants, each followed by a NUL.
 type Patterns string
@@ -56,6 +63,25 @@ func (c *Cache) ReserveTotal(ctx context.Context, p Patterns, n, limit int64) (h
 	if err != nil {
 		return 0, false, err
 	}
+	have, ok = c.reserveTotal(counted, p, n, limit)
+	if ok {
+		return have, true, nil
+	}
+	// The total of many queues can be minutes old, and other replicas may have made room since.
+	for _, id := range c.largest(counted) {
+		offset, err := c.offset(ctx, id)
+		if err != nil {
+			return 0, false, err
+		}
+		c.mu.Lock()
+		counted[id] = offset
+		c.mu.Unlock()
+	}
+	have, ok = c.reserveTotal(counted, p, n, limit)
+	return have, ok, nil
+}
+
+func (c *Cache) reserveTotal(counted offsets, p Patterns, n, limit int64) (have int64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	have = c.reserved[p]
@@ -65,7 +91,22 @@ func (c *Cache) ReserveTotal(ctx context.Context, p Patterns, n, limit int64) (h
 	if ok = n == 0 || have+n <= limit; ok {
 		c.reserved[p] += n
 	}
-	return have, ok, nil
+	return have, ok
+}
+
+// largest returns up to recountedQueues of the counted queues that are not empty, largest first.
+func (c *Cache) largest(counted offsets) (ids []int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	size := func(id int64) int64 { return counted[id] + c.track(id).net }
+	for id := range counted {
+		if size(id) > 0 {
+			ids = append(ids, id)
+		}
+	}
+	// The id breaks ties, so that repeated refusals choose the same queues and share their counts.
+	slices.SortFunc(ids, func(a, b int64) int { return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a, b)) })
+	return ids[:min(len(ids), recountedQueues)]
 }
 
 // ReleaseTotal ends a reservation. The caller must first call Release for each queue in used.
