@@ -59,6 +59,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *
 	dg.groups = &groupCache{Load: dg.countGroups, MinTTL: time.Second / 2, Now: cfg.Now, Recovered: m.Recovered}
 	dg.verdicts.byQueue = map[int64]verdict{}
 	cat.Counts.Surveyed = dg.examineSuspects
+	cat.Counts.Active = h.Active
 	m.Add(newQueueGauges(dg))
 	return dg
 }

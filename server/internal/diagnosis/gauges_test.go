@@ -158,3 +158,24 @@ func TestL4GaugesMarkEstimatesAndCoverEveryWait(t *testing.T) {
 		require.EqualValues(t, 40, st.Demand)
 	})
 }
+
+func TestL4IdleQueuesDoNotDelayTheGaugesOfOthers(t *testing.T) {
+	const idle, took = 50, 200 * time.Millisecond // counting them all is due every 200 s
+	var counted atomic.Int64
+	delay := func(int64) error { //nolint:unparam // hookedCounts fixes the signature
+		counted.Add(1)
+		time.Sleep(took)
+		return nil
+	}
+	replicatest.Simulate(t, func(c *options.Options) { c.Store = hookedCounts{c.Store, delay} }, func(t *testing.T, h *replicatest.Replica) {
+		for i := range idle {
+			_, err := h.Store.CreateQueue(t.Context(), fmt.Sprint("q", i), h.Options.QueueDefaults, 0)
+			require.NoError(t, err)
+		}
+		require.Subset(t, h.ScrapeFor(30*time.Second), map[string]float64{"queue_messages q0 ready": 0})
+		before := counted.Load()
+		require.NoError(t, h.Send(access.Caller{}, "q0", 3))
+		require.Subset(t, h.ScrapeFor(30*time.Second), map[string]float64{"queue_messages q0 ready": 3})
+		require.Less(t, counted.Load()-before, int64(idle))
+	})
+}

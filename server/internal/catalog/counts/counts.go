@@ -48,6 +48,9 @@ type Cache struct {
 	// Surveyed, if set, is called with all queues as the last step of each survey. Set it before the
 	// first survey. Its context ends with the Cache.
 	Surveyed func(context.Context, []Queue)
+	// Active reports whether a queue has had recent events on any replica. It must not block. Set it
+	// before the first survey; by default, no queue is active.
+	Active func(queueID int64) bool
 
 	cfg     Config
 	life    context.Context //nolint:containedctx // a count is shared, so it ends with the broker and not with its caller
@@ -76,6 +79,7 @@ type count struct {
 // New returns an empty Cache. Its running counts are aborted when life ends.
 func New(life context.Context, cfg Config) *Cache {
 	c := &Cache{
+		Active:   func(int64) bool { return false },
 		cfg:      cfg,
 		life:     life,
 		survey:   survey{queues: map[int64]listedQueue{}, listed: cfg.Now()},

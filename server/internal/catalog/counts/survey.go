@@ -17,9 +17,10 @@ const (
 	// enough for about 2,000 queues.
 	SurveyWait = 2 * time.Second
 	// The time between the starts of two surveys is at least minSurveyInterval, and at least
-	// surveyFactor times the duration of the first. Thousands of queues therefore keep one database
-	// connection busy for 5% of the time. No statement counts for more than maxCost, or a database
-	// stall would postpone the next survey.
+	// surveyFactor times the duration of the first. Idle queues are paced separately, so that
+	// thousands of them do not delay the others. Each kind keeps one database connection busy for up
+	// to 5% of the time. No statement counts for more than maxCost, or a database stall would postpone
+	// the next survey.
 	minSurveyInterval = time.Second
 	surveyFactor      = 20
 	maxCost           = 250 * time.Millisecond
@@ -30,7 +31,7 @@ const (
 )
 
 // survey is the state of the surveys. A survey lists all queues and counts them, one at a time.
-// It then calls Cache.Surveyed.
+// Unless it is a full survey, it skips the idle ones. It then calls Cache.Surveyed.
 type survey struct {
 	mu     sync.Mutex
 	queues map[int64]listedQueue
@@ -41,6 +42,8 @@ type survey struct {
 	running chan struct{}
 	began   time.Time // the start of the last survey
 	next    time.Time // the earliest start of the next survey
+	// nextFull is the earliest start of the next full survey.
+	nextFull time.Time
 	// idlePoll is the result of Config.NextPoll at the start of the last successful survey.
 	idlePoll time.Time
 	failing  bool // the last survey returned an error
@@ -64,7 +67,7 @@ type Queue struct {
 	counted time.Time
 	// tried is the end of the last count, successful or not.
 	tried time.Time
-	// failed reports that an error has prevented the count from being refreshed.
+	// failed reports that there is no count, or that an error has prevented it from being refreshed.
 	failed bool
 }
 
@@ -175,11 +178,15 @@ func (c *Cache) startSurvey() (done <-chan struct{}, began time.Time) {
 	}
 	s.running = make(chan struct{})
 	s.began = c.cfg.Now()
+	full := !s.began.Before(s.nextFull)
 	go func() {
-		cost, err := c.runSurvey(c.life)
+		cost, idleCost, err := c.runSurvey(c.life, full)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.next = s.began.Add(max(minSurveyInterval, surveyFactor*cost))
+		if full {
+			s.nextFull = s.began.Add(surveyFactor * idleCost)
+		}
 		if err == nil {
 			s.idlePoll = poll
 		} else if !s.failing && c.life.Err() == nil {
@@ -202,8 +209,14 @@ func (c *Cache) Wait() {
 	}
 }
 
-// runSurvey returns the time that its statements took.
-func (c *Cache) runSurvey(ctx context.Context) (cost time.Duration, err error) {
+// idle reports whether a queue had no unfinished messages at its last count, and no recent events.
+func (c *Cache) idle(queueID int64, last *storage.QueueStats) bool {
+	return last.Live()+last.Incoming == 0 && !c.Active(queueID)
+}
+
+// runSurvey returns the time that its statements took. idleCost has that of the queues that only a
+// full survey counts, and cost the rest.
+func (c *Cache) runSurvey(ctx context.Context, full bool) (cost, idleCost time.Duration, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = c.cfg.Recovered(p)
@@ -213,16 +226,24 @@ func (c *Cache) runSurvey(ctx context.Context) (cost time.Duration, err error) {
 	err = c.list(ctx)
 	cost = min(c.cfg.Now().Sub(began), maxCost)
 	if err != nil {
-		return cost, err
+		return cost, 0, err
 	}
 	// In this order, a queue whose count ends a survey is the last of the next one.
 	queues, _ := c.Queues()
+	if !full {
+		queues = slices.DeleteFunc(queues, func(q Queue) bool { return !q.failed && c.idle(q.ID, &q.Stats) })
+	}
 	slices.SortFunc(queues, func(a, b Queue) int { return a.tried.Compare(b.tried) })
 	for i := range queues {
 		n, countErr := c.count(ctx, queues[i].ID, storage.CountOptions{})
-		cost += min(n.ended.Sub(n.began), maxCost)
+		took := min(n.ended.Sub(n.began), maxCost)
+		if full && countErr == nil && c.idle(queues[i].ID, &n.QueueStats) {
+			idleCost += took
+		} else {
+			cost += took
+		}
 		if errors.Is(countErr, storage.ErrUnavailable) || ctx.Err() != nil {
-			return cost, countErr // do not send thousands of statements to a database that is down
+			return cost, idleCost, countErr // do not send thousands of statements to a database that is down
 		}
 		if !errors.Is(countErr, storage.ErrQueueNotFound) {
 			err = cmp.Or(err, countErr)
@@ -232,7 +253,7 @@ func (c *Cache) runSurvey(ctx context.Context) (cost time.Duration, err error) {
 		queues, _ = c.Queues()
 		c.Surveyed(ctx, queues)
 	}
-	return cost, err
+	return cost, idleCost, err
 }
 
 // list updates the survey's queues to match those in the database.

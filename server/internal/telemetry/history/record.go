@@ -169,6 +169,18 @@ func (l *Log) Recent(ctx context.Context) (*Snapshot, error) {
 // Has reports whether a result of [Log.Recent] may have events of a queue.
 func (s *Snapshot) Has(id int64) bool { return s.active[id] }
 
+// Active reports whether a queue has events in the latest result of [Log.Recent], or on this replica
+// in the current [Step]. It runs no statement.
+func (l *Log) Active(queueID int64) bool {
+	if s := l.recent.Load(); s != nil && s.Has(queueID) {
+		return true
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, found := l.current.queues[queueID]
+	return found
+}
+
 // Read returns a queue's history for a span of at most 24 hours. It ends with the latest [Step]
 // that all replicas have had time to write. st holds the queue's current message counts.
 func (l *Log) Read(ctx context.Context, queueID int64, span time.Duration, st *storage.QueueStats) (Series, error) {
