@@ -75,6 +75,7 @@ func TestLintDetectsStatementDefects(t *testing.T) {
 		{"MERGE", "queue_pause", "UPDATE queuebox.queue", "MERGE queuebox.queue AS t USING queuebox.queue AS s ON t.queue_id = s.queue_id WHEN MATCHED THEN DELETE; UPDATE queuebox.queue", "MERGE"},
 		{"stray word", "cancel_request", "SELECT @@ROWCOUNT AS changed;", "rowcount;", "a stray word was parsed as a procedure call"},
 		{"extra statement", "cancel_request", "SELECT @@ROWCOUNT", "DELETE FROM queuebox.message WHERE id = @id; SELECT @@ROWCOUNT", "statement kinds are UPDATE DELETE SELECT"},
+		{"subquery that runs twice", "ingest_scan", "ISNULL(", "COALESCE(", "runs a subquery twice"},
 		{"every column", "queue_get", "q.queue_id,", "*,", "SELECT *"},
 		{"isolation level not restored", "message_live", "\nSET TRANSACTION ISOLATION LEVEL READ COMMITTED;", "", "isolation level not restored"},
 		{"no index named", "queue_get", "Index: queue_name.", "", "the header comment names no index"},

@@ -192,6 +192,11 @@ func allowedConstructs(f file, _ want, _ dbSchema) []string {
 			found = append(found, "SELECT INTO")
 		}
 	}
+	for _, c := range all[*ast.CoalesceExpression](f.tree.statements) {
+		if len(all[*ast.ScalarSubquery](c)) > 0 {
+			found = append(found, "COALESCE runs a subquery twice; use ISNULL")
+		}
+	}
 	for _, s := range all[*ast.SelectStarExpression](f.tree.statements) {
 		found = append(found, "SELECT "+f.tree.source(s))
 	}

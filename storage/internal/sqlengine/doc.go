@@ -46,6 +46,7 @@
 //	                         cannot seek with it replaces claimable_from_cursor instead
 //	plus, minus, plus_seconds, elapsed
 //	                         arithmetic on times; durations are in microseconds
+//	if_null                  the function that replaces a subquery's NULL; it takes two arguments
 //	last_members             the order that reads message_group backwards within a role
 //	append_attempt           the attempt history of message m with one more entry
 //	id_of, bigint, byte_length, has_bit, no_name, one_byte_name, null_bytes, random_token

@@ -144,6 +144,10 @@ DATEDIFF_BIG(microsecond, {{$start}}, {{$end}})
 -- part: id_of position
 {{$position}} / 2
 
+-- part: if_null
+-- COALESCE runs a subquery twice, and returns NULL if its row has gone in between.
+ISNULL
+
 -- part: bigint value
 CAST({{$value}} AS bigint)
 

@@ -96,6 +96,9 @@ TIMESTAMPDIFF(MICROSECOND, {{$start}}, {{$end}})
 -- part: id_of position
 {{$position}} DIV 2
 
+-- part: if_null
+COALESCE
+
 -- part: bigint value
 {{$value}}
 

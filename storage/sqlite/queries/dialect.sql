@@ -108,6 +108,9 @@ WHERE ({{$key}}) IN (SELECT {{$key}} FROM {{$table}} {{scan $index}} WHERE queue
 -- part: id_of position
 {{$position}} / 2
 
+-- part: if_null
+COALESCE
+
 -- part: bigint value
 {{$value}}
 

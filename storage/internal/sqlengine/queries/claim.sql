@@ -162,10 +162,9 @@ SELECT q.queue_id, q.version,
         WHERE d.queue_id = q.queue_id AND d.stage = {{stage.delayed}} ORDER BY d.queue_id, d.ready_time {{limit 1}}) AS next_ready
 FROM {{list "id bigint"}}
 {{join}} queuebox.queue AS q {{seek "queue_pk" "dirty"}} ON q.queue_id = j.id
-WHERE q.paused = 1 OR COALESCE(
+WHERE q.paused = 1 OR {{if_null}}(
     (SELECT e.id FROM queuebox.message AS e {{seek "message_ready" "dirty"}}
         WHERE e.queue_id = q.queue_id AND e.stage = {{stage.ready}} ORDER BY e.queue_id, e.neg_priority {{row_after 32}}),
-    (SELECT {{top 1}} m.id FROM queuebox.message AS m {{seek "message_ready" "dirty"}}
+    {{if_null}}((SELECT {{top 1}} m.id FROM queuebox.message AS m {{seek "message_ready" "dirty"}}
         WHERE m.queue_id = q.queue_id AND m.stage = {{stage.ready}} AND {{claimable}}
-        ORDER BY m.queue_id, m.neg_priority {{limit 1}}),
-    0) = 0
+        ORDER BY m.queue_id, m.neg_priority {{limit 1}}), 0)) = 0

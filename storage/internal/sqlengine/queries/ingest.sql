@@ -11,7 +11,7 @@ ORDER BY i.id {{limit 1}}
 -- part: incoming_columns
 -- The columns of incoming row i that listIncoming reads. A waiting row without a key joins the
 -- default group if its queue has one (G4).
-i.id, i.queue, COALESCE((SELECT q.queue_id FROM queuebox.queue AS q {{seek "queue_name" "snapshot"}} WHERE q.name = i.queue), 0) AS queue_id,
+i.id, i.queue, {{if_null}}((SELECT q.queue_id FROM queuebox.queue AS q {{seek "queue_name" "snapshot"}} WHERE q.name = i.queue), 0) AS queue_id,
     i.idempotency_key,
     CASE WHEN i.ordering_key = {{no_name}} AND i.refused = 0
         AND (SELECT q.default_group FROM queuebox.queue AS q {{seek "queue_name" "snapshot"}} WHERE q.name = i.queue) = 1

@@ -19,7 +19,7 @@ m.id, m.queue_id, m.key_id, m.token, m.state, m.outcome, m.neg_priority, m.attem
 -- payload column.
 m.mark_dead_reason, m.settle_time, m.mark_delay_us, m.mark_error, m.mark_reason_code, m.mark_result,
     {{visible_history}},
-    COALESCE((SELECT {{next_limit "lq.max_attempts"}}
+    {{if_null}}((SELECT {{next_limit "lq.max_attempts"}}
         FROM queuebox.queue AS lq {{seek "queue_pk" "dirty"}} WHERE lq.queue_id = m.queue_id), m.max_attempts) AS next_limit
 
 -- part: finished_columns checkpoint
@@ -32,7 +32,7 @@ m.id, m.queue_id, m.priority, m.attempt, m.max_attempts, m.payload_bytes,
 
 -- part: key_name
 -- The ordering key of live message m, or an empty name.
-COALESCE({{stored_key}}, {{no_name}})
+{{if_null}}({{stored_key}}, {{no_name}})
 
 -- part: stored_key
 -- The ordering key of live message m, or NULL. A key's name never changes, and its row is not deleted
