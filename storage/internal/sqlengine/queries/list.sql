@@ -166,11 +166,10 @@ WHERE m.queue_id = :queue_id {{limit ":limit"}}
 
 -- name: ids_marked
 -- Returns the ids of up to :limit messages of a queue that client transactions have settled but
--- whose outcomes no replica has applied yet (E12), most recently settled first. The marked table is
--- small enough to scan. It holds the marks of every queue, so the scan must not wait for an open
--- client transaction. It also skips a mark that a replica is deleting. That replica has already
--- copied the message to completed or dead, so the scans of those tables wait for it.
--- Index: primary key.
+-- whose outcomes no replica has applied yet (E12), most recently settled first. It must not wait for
+-- an open client transaction. It also skips a mark that a replica is deleting. That replica has
+-- already copied the message to completed or dead, so the scans of those tables wait for it.
+-- Index: marked_queue.
 SELECT {{top ":limit"}} m.id
 FROM queuebox.marked AS m {{hint "skip"}}
 WHERE m.queue_id = :queue_id
