@@ -23,6 +23,7 @@ func dueKeysTests() []testCase {
 		{name: "G5_second_change_starts_again", clocks: settable, run: dueSecondChange},
 		{name: "G6_woken_queues_take_turns", clocks: settable, run: dueWokenQueues},
 		{name: "G6_D18_groups_without_workers_are_not_due", clocks: settable, run: dueWithoutWorkers},
+		{name: "D18_keys_without_messages_are_not_due", clocks: settable, run: dueEmptyKeys},
 		{name: "O9_locked_message_is_handed_over", clocks: settable, run: dueLockedMessage, needs: capRowLocks},
 		{name: "O7_R1_redriven_message_follows_a_shortened_lease", clocks: settable, run: dueShortenedLease, stage: stageOperator},
 		{name: "F3_retention_releases_a_held_callback", clocks: settable, run: dueHeldCallback},
@@ -200,6 +201,16 @@ func dueWithoutWorkers(t *testing.T, e *env) {
 	}
 	e.requireParked(t, manyGroups)
 	e.requireUnchanged(t, func() { require.False(t, e.sweepStep(t, fewKeys).More) })
+}
+
+func dueEmptyKeys(t *testing.T, e *env) {
+	for _, a := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
+		e.sweepDue(t)
+		e.enqueueOne(t, ordered("k"))
+		e.settle(t, settlement(e.claimOne(t), a))
+		e.advance(t, e.tick)
+		e.requireUnchanged(t, func() { require.False(t, e.sweepStep(t, 1).More, "a key is due") })
+	}
 }
 
 func dueLockedMessage(t *testing.T, e *env) {

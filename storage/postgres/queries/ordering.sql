@@ -86,7 +86,7 @@ successors AS MATERIALIZED (
         FOR UPDATE SKIP LOCKED
     ) AS tid
     FROM keys s
-    WHERE (s.head IS NULL OR s.next < s.head) AND (NOT s.blocked OR s.next < s.blocked_by)
+    WHERE s.next IS NOT NULL AND (s.head IS NULL OR s.next < s.head) AND (NOT s.blocked OR s.next < s.blocked_by)
 ),
 -- Lock the unleased heads that must be replaced. The conditions are in the locking subquery so that
 -- PostgreSQL rechecks them after a concurrent claim.
