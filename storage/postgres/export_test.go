@@ -87,10 +87,11 @@ func (s *Store) SweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	return s.sweepKeysAt(ctx, p, now)
 }
 
-// SlowSweeps makes every search for undeliverable messages count as slow, by the given local clock.
+// SlowSweeps makes every search for undeliverable messages count as very slow, by the given clock.
 func (s *Store) SlowSweeps(now func() time.Time) {
 	s.sweepWindow.now = now
 	s.sweepWindow.slow = 0
+	s.sweepWindow.restFactor = rescanInterval.Microseconds()
 }
 
 // ZeroCostThresholds makes sweeps record every empty range and remove unused ordering keys

@@ -82,6 +82,7 @@ func TestC12C18OldSnapshotDoesNotSlowSweep(t *testing.T) {
 		expired = sweepAll(t, d.store, 100).Expired
 		return d.blocks(t, "AS took_us"), expired
 	}
+	sweep()
 	whole, _ := sweep()
 	recent, _ := sweep()
 	require.Less(t, recent, whole/5)

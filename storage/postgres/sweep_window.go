@@ -10,24 +10,31 @@ import (
 const (
 	// slowSweepSearch is the duration from which a search of the whole past is slow.
 	slowSweepSearch = 50 * time.Millisecond
+	// sweepRestFactor is the ratio of the time between slow searches to their duration.
+	sweepRestFactor = 20
 	// sweepOverlap extends a window, for messages that commit after they have become undeliverable.
 	sweepOverlap = 2 * time.Second
 )
 
 // sweepWindow limits how far back the search for undeliverable messages looks. A long-running
 // transaction keeps the index entries of finished messages, and each search would read all whose time
-// has passed. After a slow search, those of the next rescanInterval therefore cover only the time
-// since the previous one. A message that they miss, such as one that was locked, waits that long.
+// has passed. While searches of the whole past are slow, they are therefore spaced in proportion to
+// their duration, and those in between cover only the time since the previous one. A message that
+// they miss, such as one that was locked, waits for the next search of the whole past.
 type sweepWindow struct {
 	mu       sync.Mutex
-	searched time.Time // start of the last successful search
-	until    time.Time // when to search the whole past again
-	now      func() time.Time
-	slow     time.Duration // overridden in tests
+	searched time.Time     // start of the last successful search
+	took     time.Duration // duration of the last search of the whole past
+	until    time.Time     // when to search the whole past again
+
+	// Tests override these fields.
+	now        func() time.Time
+	slow       time.Duration
+	restFactor int64
 }
 
 func newSweepWindow() *sweepWindow {
-	w := &sweepWindow{now: time.Now, slow: slowSweepSearch} //nolint:forbidigo // Measures local intervals.
+	w := &sweepWindow{now: time.Now, slow: slowSweepSearch, restFactor: sweepRestFactor} //nolint:forbidigo // Measures local intervals.
 	w.searched = w.now()
 	return w
 }
@@ -56,7 +63,16 @@ func (w *sweepWindow) end(ctx context.Context, search sweepSearch, took time.Dur
 		w.searched = search.began
 	}
 	timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
-	if search.windowUS == nil && (took >= w.slow || timedOut) {
-		w.until = w.now().Add(rescanInterval)
+	if search.windowUS != nil || err != nil && !timedOut {
+		return
+	}
+	if timedOut {
+		took = rescanInterval
+	}
+	// A busy machine can stall any one search, whereas an old snapshot slows them all.
+	cost := min(took, w.took)
+	w.took = took
+	if cost >= w.slow {
+		w.until = w.now().Add(min(time.Duration(w.restFactor)*cost, rescanInterval))
 	}
 }
