@@ -86,10 +86,15 @@ func (r *Runner) correctTimes() job {
 		}
 		began := r.cfg.Now()
 		res, err := r.cfg.Store.CorrectTimes(ctx, storage.CorrectTimesParams{After: cursor, Limit: clockPageSize})
+		took := r.cfg.Now().Sub(began)
 		if failedEntirely(err) {
+			if took > maxPause {
+				// Under an old snapshot, a page can lie behind so many deleted rows that it times
+				// out. The usual backoff would repeat it for half of the time.
+				return minClockRest, err
+			}
 			return 0, err
 		}
-		took := r.cfg.Now().Sub(began)
 		cursor = res.Next
 		found = found || res.Found
 		spent += took

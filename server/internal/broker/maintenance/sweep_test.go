@@ -93,3 +93,25 @@ func TestD20TimesAreScannedOnlyWhenTheClockMayHaveJumped(t *testing.T) {
 		require.Equal(t, 2, scansDuring(10*time.Second), "a second scan finds the rows that were locked")
 	})
 }
+
+// stalledStore lets every CorrectTimes call time out.
+type stalledStore struct {
+	idleStore
+
+	calls atomic.Int32
+}
+
+func (s *stalledStore) CorrectTimes(ctx context.Context, _ storage.CorrectTimesParams) (storage.CorrectTimesResult, error) {
+	s.calls.Add(1)
+	<-ctx.Done()
+	return storage.CorrectTimesResult{}, ctx.Err()
+}
+
+func TestD20ScanThatTimesOutIsRepeatedRarely(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &stalledStore{}
+		start(t, s)
+		time.Sleep(5 * time.Minute)
+		require.EqualValues(t, 5, s.calls.Load())
+	})
+}
