@@ -47,6 +47,7 @@ type Store struct {
 	skipped       sync.Map // queue id to tx.locked, which the queue's turn guards
 	// lastWoken is the queue that had the last turn in SweepKeys, or 0.
 	lastWoken      atomic.Int64
+	wakeRound      core.WakeRound
 	killed, warned core.Cooldown
 
 	// Tests replace these functions. The store passes the time that the database reports through

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -16,7 +17,8 @@ const groupBatch = 16
 
 // woken holds the fields that a [repair] and a [group] document share.
 type woken struct {
-	ID id[string] `bson:"_id"`
+	ID   id[string] `bson:"_id"`
+	Wake time.Time  `bson:"wake"`
 }
 
 // SweepKeys implements storage.Maintenance. The work that is due has a document with a "wake" field.
@@ -32,8 +34,12 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 		return res, classify("find ordering keys", err)
 	}
 	full := len(found) == limit
-	var errs []error
+	var (
+		first time.Time
+		errs  []error
+	)
 	if full {
+		first = found[0].Wake
 		// The earliest documents may all belong to one queue, so read on from the last turn too.
 		turn := query{index: indexTurn, filter: due, sort: doc("queue", 1, "wake", 1), limit: limit}
 		others, _, err := search[woken](ctx, s, turn.where("queue", doc("$gt", s.lastWoken.Load())))
@@ -44,7 +50,8 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 		}
 		found = append(others, found...)
 	}
-	errs = append(errs, s.sweepWoken(ctx, found, full, &res), s.sweepClaimed(ctx, p.Claimed, &res))
+	continues := s.wakeRound.Continues(res.Now, first, full)
+	errs = append(errs, s.sweepWoken(ctx, found, continues, &res), s.sweepClaimed(ctx, p.Claimed, &res))
 	if !p.SkipScan {
 		repairs, _, err := search[woken](ctx, s, tasks(taskRepair, maintenanceBatch, "wake", doc("$gt", res.Now)))
 		errs = append(errs, stepError("keys", 0, classify("find ordering keys", err)))
@@ -53,8 +60,8 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 	return res, errors.Join(errs...)
 }
 
-// sweepWoken does the work that the documents ask for. full reports that more may be due.
-func (s *Store) sweepWoken(ctx context.Context, found []*woken, full bool, res *storage.SweepKeysResult) error {
+// sweepWoken does the work that the documents ask for. continues reports that more may be due.
+func (s *Store) sweepWoken(ctx context.Context, found []*woken, continues bool, res *storage.SweepKeysResult) error {
 	var errs []error
 	for id, indexes := range byQueue(found, func(w *woken) storage.Ref { return storage.Ref{QueueID: w.ID.Queue} }) {
 		var keys, groups []string
@@ -74,7 +81,7 @@ func (s *Store) sweepWoken(ctx context.Context, found []*woken, full bool, res *
 		}
 		for _, batch := range batches {
 			more, err := s.sweepKeys(ctx, id, res, func(t *tx, q *queue) error { return t.repair(q, batch) })
-			res.More = res.More || full && err == nil
+			res.More = res.More || continues && err == nil
 			errs = append(errs, stepError("keys", id, err))
 			if more && storage.IsGroup(batch[0]) || err != nil {
 				break

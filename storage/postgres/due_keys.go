@@ -59,8 +59,8 @@ func (s keyDriver) Woken(ctx context.Context, limit int) (core.WokenKeys, error)
 	if err := s.read(ctx, "sweep keys", s.sql.KeysWoken.all(args, &rows)); err != nil {
 		return core.WokenKeys{}, err
 	}
-	out := core.WokenKeys{Now: rows[0].Now, HasChangedQueue: rows[0].HasChangedQueue}
-	s.firstWake.Store(core.Earlier(rows[0].WakeTime, out.Now.Add(-wakeMargin)).UnixMicro())
+	out := core.WokenKeys{Now: rows[0].Now, First: rows[0].WakeTime, HasChangedQueue: rows[0].HasChangedQueue}
+	s.firstWake.Store(core.Earlier(out.First, out.Now.Add(-wakeMargin)).UnixMicro())
 	for _, row := range rows {
 		if row.KeyID != 0 {
 			out.Keys = append(out.Keys, core.QueueKey{KeyID: row.KeyID, QueueID: row.QueueID})

@@ -22,9 +22,11 @@ func dueKeysTests() []testCase {
 		{name: "G5_changed_queues_take_turns", clocks: settable, run: dueChangedQueues},
 		{name: "G5_second_change_starts_again", clocks: settable, run: dueSecondChange},
 		{name: "G6_woken_queues_take_turns", clocks: settable, run: dueWokenQueues},
+		{name: "G6_woken_keys_are_done_without_a_pause", clocks: settable, run: dueWithoutPause},
 		{name: "G6_D18_groups_without_workers_are_not_due", clocks: settable, run: dueWithoutWorkers},
 		{name: "D18_keys_without_messages_are_not_due", clocks: settable, run: dueEmptyKeys},
 		{name: "O9_locked_message_is_handed_over", clocks: settable, run: dueLockedMessage, needs: capRowLocks},
+		{name: "O9_locked_messages_do_not_keep_the_sweep_busy", clocks: settable, run: dueManyLocked, needs: capRowLocks},
 		{name: "O7_R1_redriven_message_follows_a_shortened_lease", clocks: settable, run: dueShortenedLease, stage: stageOperator},
 		{name: "F3_retention_releases_a_held_callback", clocks: settable, run: dueHeldCallback},
 	}
@@ -192,6 +194,27 @@ func dueWokenQueues(t *testing.T, e *env) {
 	large.requireParked(t, 0)
 }
 
+// sweepRound calls sweepStep while it reports more work, as time passes. It returns the number of
+// calls, and gives up after 100.
+func (e *env) sweepRound(t *testing.T, limit int) (calls int) {
+	t.Helper()
+	for more := true; more && calls < 100; calls++ {
+		e.advance(t, e.tick)
+		more = e.sweepStep(t, limit).More
+	}
+	return calls
+}
+
+func dueWithoutPause(t *testing.T, e *env) {
+	e.limitGroups(t, 0, 1)
+	e.enqueueGroups(t, 1, delay(3*time.Second))
+	e.sweepDue(t)
+	e.requireParked(t, manyGroups)
+	e.advance(t, 3*time.Second)
+	e.sweepRound(t, manyGroups/5)
+	e.requireParked(t, 0)
+}
+
 func dueWithoutWorkers(t *testing.T, e *env) {
 	e.limitGroups(t, 0, 0.2)
 	e.enqueueGroups(t, 2)
@@ -236,6 +259,24 @@ func dueLockedMessage(t *testing.T, e *env) {
 		require.Contains(t, e.withStore(e.replica).sweepDue(t), e.queue.ID, "case %d", i)
 		e.complete(t, e.claimExactly(t, refs[1])[0])
 	}
+}
+
+// dueManyLocked locks the next message of as many keys as one call reads.
+func dueManyLocked(t *testing.T, e *env) {
+	e.sweepDue(t) // clean up after earlier tests
+	refs := e.enqueue(t, e.message(ordered("a")), e.message(ordered("b")), e.message(ordered("a")), e.message(ordered("b")))
+	var releases []func()
+	for i, c := range e.claimExactly(t, refs[:2]...) {
+		releases = append(releases, e.in.LockRow(t, refs[2+i], LockOnly))
+		e.complete(t, c)
+	}
+	calls := e.sweepRound(t, len(releases))
+	for _, release := range releases {
+		release()
+	}
+	require.LessOrEqual(t, calls, 3)
+	e.sweepDue(t)
+	e.claimSet(t, refs[2:]...)
 }
 
 func dueShortenedLease(t *testing.T, e *env) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,8 +29,33 @@ type WokenKeys struct {
 	Now time.Time
 	// Keys holds the ids of keys whose wake time has passed, and of their queues, the earliest first.
 	Keys []QueueKey
+	// First is the wake time of the first of Keys, if there are any.
+	First time.Time
 	// HasChangedQueue reports whether ChangedQueues would return a queue.
 	HasChangedQueue bool
+}
+
+// WakeRound ends a series of calls that each read a full batch of woken keys, once they have passed
+// the keys that were due when it began. A key whose message is locked is woken again by every
+// repair, so enough such keys would otherwise keep the caller repeating them without a pause.
+//
+// The zero value is ready to use.
+type WakeRound struct {
+	mu    sync.Mutex
+	began time.Time // zero between rounds
+}
+
+// Continues reports whether another call should follow one that read its keys at the database time
+// now. full is set if they filled the batch, and first is the earliest of their wake times.
+func (r *WakeRound) Continues(now, first time.Time, full bool) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.began = Earlier(r.began, now)
+	if full && !first.After(r.began) {
+		return true
+	}
+	r.began = time.Time{}
+	return false
 }
 
 // ChangedQueue is a queue whose settings have yet to be applied to its keys after the name After.
@@ -89,6 +115,7 @@ type KeyDriver interface {
 // The zero value is ready to use.
 type DueKeys struct {
 	lastChanged atomic.Int64 // the changed queue that had the last turn
+	round       WakeRound
 }
 
 // Sweep returns an error other than a [storage.StepError] only if it has done nothing.
@@ -100,7 +127,7 @@ func (d *DueKeys) Sweep(ctx context.Context, driver KeyDriver, p storage.SweepKe
 	}
 	s.out.Now = woken.Now
 	errs := []error{
-		keysError(0, s.repairWoken(ctx, woken.Keys)),
+		keysError(0, s.repairWoken(ctx, woken, &d.round)),
 		keysError(0, s.repairClaimed(ctx, p.Claimed)),
 	}
 	if woken.HasChangedQueue {
@@ -143,8 +170,10 @@ func (s *keySweep) repair(ctx context.Context, ids []int64) (RepairedKeys, error
 	return res, err
 }
 
-func (s *keySweep) repairWoken(ctx context.Context, keys []QueueKey) error {
+func (s *keySweep) repairWoken(ctx context.Context, woken WokenKeys, round *WakeRound) error {
+	keys := woken.Keys
 	full := len(keys) == s.limit
+	continues := round.Continues(woken.Now, woken.First, full)
 	if full {
 		// The earliest keys may all belong to one queue.
 		others, err := s.driver.WokenByQueue(ctx, s.out.Now, s.limit)
@@ -158,7 +187,7 @@ func (s *keySweep) repairWoken(ctx context.Context, keys []QueueKey) error {
 		if err != nil || res.More {
 			return err
 		}
-		s.out.More = s.out.More || full && res.Locked > 0
+		s.out.More = s.out.More || continues && res.Locked > 0
 	}
 	return nil
 }

@@ -47,6 +47,7 @@ func (s keyDriver) Woken(ctx context.Context, limit int) (out core.WokenKeys, er
 		var first sql.NullTime
 		err := c.one(ctx, qKeysFirstWake, nil, &out.Now, &first, &out.HasChangedQueue)
 		out.Now = out.Now.UTC()
+		out.First = first.Time
 		if err != nil || !first.Valid || first.Time.After(out.Now) {
 			return err
 		}
