@@ -191,10 +191,14 @@ func (a *Admin) replace(ctx context.Context, c access.Caller, store storage.Queu
 	if errors.Is(err, storage.ErrVersionMismatch) || errors.Is(err, storage.ErrQueueNotFound) {
 		return q, errRaced
 	}
-	if err == nil {
-		a.broker.QueueChanged(q.ID)
+	if err != nil {
+		return q, err
 	}
-	return q, err
+	a.broker.QueueChanged(q.ID)
+	if s.PerGroup != old.PerGroup || s.GroupOverrides != old.GroupOverrides {
+		a.broker.Jobs.GroupLimitsChanged()
+	}
+	return q, nil
 }
 
 // ownersBytes bounds the size of a queue's owners in a response.

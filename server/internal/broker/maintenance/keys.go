@@ -64,12 +64,17 @@ func (r *Runner) Claimed(messages []storage.Claimed) {
 	}
 }
 
+// GroupLimitsChanged makes the keys job scan at full pace for a while. A transaction that has read
+// the old limits can commit after storage has applied the new ones, and only the scan finds the
+// groups that it leaves outdated (G5).
+func (r *Runner) GroupLimitsChanged() { r.hurryScan.Store(true) }
+
 // keys returns the job that calls SweepKeys. Every step does the work that is due (G5, G6, O9), and
 // the steps follow each other without a real pause while some remains.
 //
 // Some steps also scan a batch of all keys, to delete the unused ones. No delivery waits for the
-// scan, so it is slow unless this replica is using keys, the scan finds some to delete, or the clock
-// was set back.
+// scan, so it is slow unless this replica is using keys, the scan finds some to delete, group
+// limits have changed or the clock was set back.
 func (r *Runner) keys() job {
 	var (
 		cursor              int64
