@@ -22,6 +22,7 @@ func sweepTests() []testCase {
 		{name: "C18_exactly_max_attempts_deliveries", clocks: bothClocks, run: sweepEveryAttempt},
 		{name: "C18_paging_covers_all_messages", clocks: settable, run: sweepPages},
 		{name: "C18_E7_S14_backlog_delays_no_timer", clocks: settable, run: sweepBehindBacklog},
+		{name: "E7_G3_backlog_delays_no_slot_of_an_expired_member", clocks: settable, run: sweepExpiredMember},
 		{name: "C18_E7_queues_take_turns", clocks: settable, run: sweepInTurns},
 		{name: "C18_checks_only_given_references", clocks: settable, run: sweepByRefs},
 		{name: "C18_unknown_references", clocks: settable, run: sweepUnknown},
@@ -197,6 +198,32 @@ func sweepBehindBacklog(t *testing.T, e *env) {
 	require.ElementsMatch(t, want, sweptRefs(res))
 	require.Empty(t, res.Next)
 	own.claimExactly(t, next)
+	for _, q := range []*env{e, own} {
+		require.NoError(t, q.deleteQueue(t, true)) // later tests dump the database
+	}
+}
+
+// sweepExpiredMember checks that one call gives the only slot of a group to the next member, although
+// many more messages than its limit wait in the same queue and in another.
+func sweepExpiredMember(t *testing.T, e *env) {
+	const limit, backlog = 10, 100
+	e.sweepAll(t, 100) // clean up after earlier tests
+	own := e.withQueue(e.newQueue(t, settings()))
+	own.limitGroups(t, 1, 0)
+	own.sweepDue(t)
+	for _, q := range []*env{e, own} {
+		q.enqueueN(t, backlog, delay(time.Hour))
+	}
+	expired := own.enqueueOne(t, grouped("a"), expires(e.now.Add(time.Second)))
+	next := own.enqueueOne(t, grouped("a"))
+	e.advance(t, time.Second)
+	require.Empty(t, own.claimN(t, 2), "the expired member has the slot")
+
+	res, err := e.replica.Sweep(t.Context(), storage.SweepParams{Limit: limit})
+	require.NoError(t, err)
+	require.Equal(t, []storage.Ref{expired}, sweptRefs(res))
+	require.Contains(t, res.Ready, own.queue.ID)
+	own.complete(t, own.claimExactly(t, next)[0])
 	for _, q := range []*env{e, own} {
 		require.NoError(t, q.deleteQueue(t, true)) // later tests dump the database
 	}
