@@ -219,6 +219,13 @@ func countsBesideFlood(t *testing.T, e *env) {
 	require.LessOrEqual(t, st.Live()-st.Margin, int64(807), "the low end")
 	sameTime(t, began, st.OldestReady, "the oldest message has the lowest priority")
 	sameTime(t, began, st.OldestClaim, "oldest claim")
+
+	st, err := e.store.QueueStats(t.Context(), e.queue.ID, storage.CountOptions{Limit: 10})
+	require.NoError(t, err)
+	if !e.in.Indexed { // such a backend keeps counters
+		require.True(t, st.Estimated.Has(storage.StatusReady), "the flood must not be read in full")
+	}
+	sameTime(t, began, st.OldestReady, "the age does not depend on the limit")
 }
 
 func countsBehindFront(t *testing.T, e *env) {
