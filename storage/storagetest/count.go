@@ -20,7 +20,6 @@ func countTests() []testCase {
 		{name: "L4_small_classes_and_ages_are_exact_beside_an_estimate", clocks: settable, run: countsBesideFlood},
 		{name: "L4_estimate_includes_older_messages_behind_the_front", clocks: settable, run: countsBehindFront},
 		{name: "L4_leases_at_the_end_of_a_page_are_counted", clocks: settable, run: countsOfCutLeases},
-		{name: "L4_leases_behind_the_front_make_an_estimate", clocks: settable, run: countsOfHiddenLeases},
 		{name: "L4_a_few_blocked_messages_show_in_a_flood", clocks: settable, run: countsOfFewBlocked},
 		{name: "L4_finished_messages_are_estimated", clocks: settable, run: countsOfFinished},
 		{name: "L4_messages_that_fall_due_are_estimated", clocks: settable, run: countsOfDue},
@@ -243,19 +242,11 @@ func countsBehindFront(t *testing.T, e *env) {
 
 // The urgent messages leave room in the first page for only one of the leases.
 func countsOfCutLeases(t *testing.T, e *env) {
+	e.enqueueN(t, smallLimit, priority(-1)) // keeps the leases out of the first page by position
 	e.enqueueN(t, 300)
 	e.claimAs(t, "A", 3, time.Hour)
 	e.enqueueN(t, smallLimit-1, priority(5))
 	require.EqualValues(t, 3, e.estimate(t).Running)
-}
-
-func countsOfHiddenLeases(t *testing.T, e *env) {
-	e.enqueueN(t, 300)
-	e.claimAs(t, "A", 2, time.Second)
-	e.advance(t, time.Minute)
-	e.claimAs(t, "B", 1, time.Hour) // moves the expired leases behind the backlog (C9)
-	st := e.estimate(t)
-	require.True(t, st.LeaseExpired == 2 || st.Estimated.Has(storage.StatusLeaseExpired))
 }
 
 func countsOfFewBlocked(t *testing.T, e *env) {

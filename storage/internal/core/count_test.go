@@ -140,6 +140,11 @@ func TestL4DistantLimitAddsNoCost(t *testing.T) {
 	require.LessOrEqual(t, b.read, int64(280_000))
 }
 
+func TestL4LeasesMayWaitBehindABacklog(t *testing.T) {
+	b := backlog{runs: []run{flood(1, 1e6)}}
+	require.Equal(t, storage.SetOf(storage.StatusReady, storage.StatusRunning, storage.StatusLeaseExpired), b.stats(t).Estimated)
+}
+
 // endlessPriorities is a backlog in which every page of ready messages leads to another.
 type endlessPriorities struct{ backlog }
 
