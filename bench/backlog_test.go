@@ -127,7 +127,7 @@ func (s backlogShape) message(n int) *queueboxv1.EnqueueRequest {
 func BenchmarkBacklog(b *testing.B) {
 	engines := chosen(b, *backlogEngines, allBacklogEngines(), func(e backlogEngine) string { return e.name })
 	shapes := chosen(b, *backlogShapes, allBacklogShapes(), func(s backlogShape) string { return s.name })
-	results := newTable(b, "Engine", "Shape", "Messages", "First depth: error", "First depth: ms", "Database ms per count",
+	results := newTable(b, "Engine", "Shape", "Messages", "First depth: error", "First depth: ms", "Ms per count",
 		"Timer delay, s", "Idle CPU: database / server", "Drained/s", "Peak server MB")
 	for _, engine := range engines {
 		for _, shape := range shapes {
