@@ -219,6 +219,7 @@ func countsBesideFlood(t *testing.T, e *env) {
 	sameTime(t, began, st.OldestReady, "the oldest message has the lowest priority")
 	sameTime(t, began, st.OldestClaim, "oldest claim")
 
+	// With this limit, leases fill the page of the lowest priority.
 	st, err := e.store.QueueStats(t.Context(), e.queue.ID, storage.CountOptions{Limit: 10})
 	require.NoError(t, err)
 	if !e.in.Indexed { // such a backend keeps counters

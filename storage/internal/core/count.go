@@ -53,14 +53,14 @@ type Page struct {
 	NextPriority int64
 }
 
-// raiseLeases includes the leases of a page that starts at the last priority of p.
+// raiseLeases includes the leases and times of a page that starts at the last priority of p.
 func (p *Page) raiseLeases(front *Page) {
+	p.addTimes(&front.Tally)
 	if front.NextPriority < p.NextPriority {
 		return // it includes lower priorities, which the next page counts
 	}
 	p.Running = max(p.Running, front.Running)
 	p.LeaseExpired = max(p.LeaseExpired, front.LeaseExpired)
-	p.addTimes(&front.Tally)
 }
 
 // NoPriority is the Page.NextPriority of a part that is not read in order of priority.
@@ -327,7 +327,11 @@ func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ e
 			leases := page.Running + page.LeaseExpired
 			if stage == PartReady && leases > 0 {
 				// The page may have ended among the leases of its last priority.
-				front, err := c.Page(ctx, stage, int32(page.NextPriority+1), max(limit/10, 1))
+				more := max(limit/10, 1)
+				if page.Ready == 0 && rows < limit {
+					more = limit // the oldest ready message is behind them
+				}
+				front, err := c.Page(ctx, stage, int32(page.NextPriority+1), more)
 				if err != nil {
 					return n, err
 				}

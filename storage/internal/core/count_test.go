@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -161,4 +162,35 @@ func TestL4LeasesInUnreadPrioritiesMakeAnEstimate(t *testing.T) {
 	st, err := Count(t.Context(), &b, &FirstPages{Live: live}, storage.DefaultCountLimit)
 	require.NoError(t, err)
 	require.Equal(t, storage.SetOf(storage.StatusReady, storage.StatusRunning, storage.StatusLeaseExpired), st.Estimated)
+}
+
+// leasedFront is a backlog that is followed, at a lower priority, by leases and one ready message.
+type leasedFront struct {
+	backlog
+
+	leases int64
+	oldest time.Time
+}
+
+func (b *leasedFront) Page(ctx context.Context, part Part, maxPriority int32, limit int64) (Page, error) {
+	if part != PartReady || maxPriority != -1 {
+		return b.backlog.Page(ctx, part, maxPriority, limit)
+	}
+	page := Page{Scanned: min(b.leases+1, limit), NextPriority: -2}
+	page.Running = min(b.leases, limit)
+	if limit > b.leases {
+		page.Ready = 1
+		page.OldestReady = b.oldest
+	}
+	return page, nil
+}
+
+func TestL4OldestReadyMessageIsFoundBehindLeases(t *testing.T) {
+	b := &leasedFront{backlog: backlog{runs: []run{flood(1, 1_000_000)}}, leases: 2000, oldest: time.Unix(1000, 0)}
+	live, err := b.Page(t.Context(), PartLive, math.MaxInt32, storage.DefaultCountLimit)
+	require.NoError(t, err)
+	st, err := Count(t.Context(), b, &FirstPages{Live: live}, storage.DefaultCountLimit)
+	require.NoError(t, err)
+	require.Equal(t, b.oldest, st.OldestReady)
+	require.Equal(t, b.leases, st.Running)
 }
