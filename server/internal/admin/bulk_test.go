@@ -280,8 +280,7 @@ func TestM2AccountNamesSkippedMessages(t *testing.T) {
 }
 
 func TestM4PostponingMakesNothingEarlier(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := replicatest.New(t)
+	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		const month = 30 * 24 * time.Hour
 		h.Add(1)
 		require.NoError(t, h.Apply(broker.Settlement{Queue: "q", Claim: api.RefOf(h.Take()), Action: storage.ActionRetry, Delay: time.Hour, HasDelay: true}))
