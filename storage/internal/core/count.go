@@ -301,6 +301,16 @@ func (s *survey) count(ctx context.Context, limit int64) error {
 	return err
 }
 
+// readFront reads the ready stage from a priority on, far enough to pass up to limit leases.
+func readFront(ctx context.Context, c Counter, priority int32, limit int64) (Page, error) {
+	rows := max(limit/10, 1)
+	front, err := c.Page(ctx, PartReady, priority, rows)
+	if err != nil || front.Ready > 0 || front.Scanned < rows {
+		return front, err
+	}
+	return c.Page(ctx, PartReady, priority, limit)
+}
+
 // countStages counts the front of each stage. A small stage is therefore exact beside a large one.
 // The oldest times are at the front of their priority, and normally so are the leased messages.
 func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ error) {
@@ -327,11 +337,7 @@ func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ e
 			leases := page.Running + page.LeaseExpired
 			if stage == PartReady && leases > 0 {
 				// The page may have ended among the leases of its last priority.
-				more := max(limit/10, 1)
-				if page.Ready == 0 && rows < limit {
-					more = limit // the oldest ready message is behind them
-				}
-				front, err := c.Page(ctx, stage, int32(page.NextPriority+1), more)
+				front, err := readFront(ctx, c, int32(page.NextPriority+1), limit)
 				if err != nil {
 					return n, err
 				}
