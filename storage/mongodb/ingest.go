@@ -429,13 +429,10 @@ func (g *ingestion) move(in *incoming, n *storage.NewMessage) error {
 		return nil
 	}
 	status, err := g.batchRefusal(n, g.known)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case status != 0 && in.replaced(): // it never became a member
-		g.batches.Drop(n.Batch)
-		n.Batch = storage.BatchRef{}
-	case status != 0:
+	}
+	if status != 0 && !in.replaced() {
 		g.refuse(in, core.RefusalReason(status).Reason)
 		return nil
 	}
@@ -469,6 +466,8 @@ func (g *ingestion) insert(in *incoming, n *storage.NewMessage) *message {
 	if in.replaced() {
 		m.Flow.ReplacedBy = in.ReplacedBy
 		m.Flow.ReplacedInBatch = in.ReplacedInBatch
+		g.batches.Replace(n, in.ReplacedInBatch)
+		m.counted = true
 		m.finish(g.q, storage.StateCancelled, storage.DeadReasonNone, g.now)
 	}
 	return m

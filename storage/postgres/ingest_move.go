@@ -181,12 +181,12 @@ func (in *ingestion) decide(plan *keyedPlan) {
 func (in *ingestion) note() {
 	for i, d := range in.dispositions {
 		m := &in.messages[i]
-		switch {
-		case d == dispositionDuplicate, d == dispositionReplaced && in.flows[i].ReplacedInBatch:
+		switch d {
+		case dispositionDuplicate:
 			in.batches.Drop(m.Batch)
-		case d == dispositionReplaced:
-			in.batches.Discard(m.Batch, m.BatchInherited) // unlike a new member, a closed batch cannot refuse it again
-		case d == dispositionReused:
+		case dispositionReplaced:
+			in.batches.Replace(m, in.flows[i].ReplacedInBatch)
+		case dispositionReused:
 			in.noteNew(m, in.positions[i], in.result.Now)
 			in.batches.End(m.QueueID, in.flows[i], storage.StateDead)
 		default:

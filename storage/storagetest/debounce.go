@@ -34,6 +34,7 @@ func debounceTests() []testCase {
 		{name: "DB5_O7_dead_version_is_cancelled", clocks: settable, run: debounceDead},
 		{name: "DB5_F2_member_that_is_replaced_in_its_batch_counts_once", clocks: settable, run: debounceBatch},
 		{name: "DB5_E15_refused_version_is_cancelled", clocks: settable, run: debounceRefused, stage: stageClientTx, needs: capEnqueueTx},
+		{name: "DB5_F2_refused_member_counts_as_discarded", clocks: settable, run: debounceRefusedMember, stage: stageClientTx, needs: capEnqueueTx},
 		{name: "DB5_E15_retried_version_keeps_its_age", clocks: settable, run: debounceRetried, stage: stageClientTx, needs: capEnqueueTx},
 		{name: "DB3_E15_refused_version_replaces_nothing", clocks: settable, run: debounceRefusedNewest, stage: stageClientTx, needs: capEnqueueTx},
 		{name: "DB1_DB2_E12_transactional_replacement", clocks: settable, run: debounceIngest, stage: stageClientTx, needs: capEnqueueTx},
@@ -341,6 +342,44 @@ func debounceRefused(t *testing.T, e *env) {
 		e.resolveRefused(t, false)
 		e.ingestPages(t, 100)
 		require.Equal(t, []string{"new", "too large"}, e.delivered(t), "only the row without the option follows")
+	}
+}
+
+func debounceRefusedMember(t *testing.T, e *env) {
+	for _, tc := range []struct {
+		batch     string
+		inherited bool
+		cancelled int64
+	}{
+		{batch: "open", cancelled: 1},
+		{batch: "cancelled", cancelled: 1},
+		{batch: "cancelled", inherited: true, cancelled: 1},
+		{batch: "released"},
+		{batch: "released", inherited: true, cancelled: 1},
+	} {
+		e := e.withQueue(e.newQueue(t, settings()))
+		e.enqueueOne(t, e.member("a"))
+		e.complete(t, e.claimOne(t))
+		switch tc.batch {
+		case "cancelled":
+			e.markBatch(t, "a", storage.MarkCancelled)
+		case "released":
+			e.complete(t, e.claimCallback(t, e.enqueueOne(t, after("a")), 1, 0, 0))
+		}
+		row := e.row("k", "too large", replacing(0), e.member("a"))
+		row.BatchInherited = tc.inherited
+		references := e.commitRows(t, row)
+		require.Equal(t, 1, e.ingestWith(t, smallPage()).Refused)
+		newest := e.enqueueOne(t, replacing(0))
+
+		require.Equal(t, 1, e.ingestWith(t, smallPage()).Inserted, "%+v", tc)
+		old := e.byReference(t, references[0])
+		e.requireReplaced(t, newest, old.Ref)
+		require.Equal(t, e.batch("a"), old.Flow.Batch, "%+v", tc)
+		b, err := e.store.GetBatch(t.Context(), e.batch("a"))
+		require.NoError(t, err)
+		require.Equal(t, storage.BatchOutcome{Completed: 1, Cancelled: tc.cancelled}, b.Outcome, "%+v", tc)
+		require.Zero(t, b.Unfinished, "%+v", tc)
 	}
 }
 

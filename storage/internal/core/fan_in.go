@@ -152,6 +152,17 @@ func (c *BatchChanges) Discard(batch storage.BatchRef, inherited bool) {
 	}
 }
 
+// Replace records that a row of the incoming table became a cancelled message, because a newer version
+// had replaced it. It counts as discarded, so that a closed batch cannot refuse it again. The message
+// needs neither Insert nor End. inBatch is its [storage.Flow.ReplacedInBatch].
+func (c *BatchChanges) Replace(m *storage.NewMessage, inBatch bool) {
+	if inBatch {
+		c.Drop(m.Batch)
+		return
+	}
+	c.Discard(m.Batch, m.BatchInherited)
+}
+
 // Refusal returns why the batch refuses a new message that is its member, or its callback if callback
 // is set, or else 0. Call it before Apply. known reports that the batch had a record, that the change
 // [BatchChange.Joins] it, or that it has a member in the incoming table.

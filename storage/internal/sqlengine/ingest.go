@@ -242,6 +242,11 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 			c.batches.Drop(b.messages[i].Batch)
 		}
 	}
+	replaced = slices.DeleteFunc(replaced, func(i int) bool { return !slices.Contains(b.New, i) })
+	for _, i := range replaced {
+		c.batches.Replace(&b.messages[i], storage.DecodeFlow(b.encoded[i].Flow.String).ReplacedInBatch)
+		b.messages[i].Batch = storage.BatchRef{} // it is counted; the encoded flow still names the batch
+	}
 	if err := b.insertNew(ctx, keys.byName); err != nil {
 		return err
 	}
@@ -251,9 +256,9 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 	}
 	var moves []deadMove
 	for _, i := range replaced {
-		if slices.Contains(b.New, i) {
-			moves = append(moves, b.end(i, storage.StateCancelled, storage.DeadReasonNone))
-		}
+		move := b.end(i, storage.StateCancelled, storage.DeadReasonNone)
+		move.ties.flow = sql.NullString{} // its batch has counted it
+		moves = append(moves, move)
 	}
 	if err := c.moveToDead(ctx, b.now, moves); err != nil {
 		return err
