@@ -121,15 +121,14 @@ func TestF7CancelBatchSparesMembersOfAnEarlierHome(t *testing.T) {
 
 func TestF4RedriveTakesCallbacksLast(t *testing.T) {
 	h := replicatest.New(t)
-	// Each message of the batches is on a page of its own, ahead of the one for which it waits.
-	filler := slices.Repeat([]storage.NewMessage{{Queue: "q"}}, storage.MaxChange)
-	ms := slices.Concat(
-		[]storage.NewMessage{{Queue: "q", AfterBatch: "outer"}}, filler,
-		[]storage.NewMessage{{Queue: "q", AfterBatch: "inner", Batch: storage.BatchRef{Key: "outer"}}}, filler,
-		[]storage.NewMessage{{Queue: "q", Batch: storage.BatchRef{Key: "inner"}}},
-	)
+	// Each level fills a page, ahead of the level for which it waits.
+	level := func(awaited, joined string) []storage.NewMessage {
+		m := storage.NewMessage{Queue: "q", AfterBatch: awaited, Batch: storage.BatchRef{Key: joined}}
+		return slices.Repeat([]storage.NewMessage{m}, storage.MaxChange)
+	}
+	ms := slices.Concat(level("a", ""), level("b", "a"), level("c", "b"), level("", "c"))
 	require.NoError(t, replicatest.ErrorOf(h.Enqueue(t.Context(), access.Caller{}, ms)))
-	for range 3 {
+	for range 4 {
 		var deaths []broker.Settlement
 		for _, m := range h.Poll("q", "w", len(ms)) {
 			deaths = append(deaths, broker.Settlement{Queue: "q", Claim: api.RefOf(m), Action: storage.ActionDeadLetter})
@@ -141,16 +140,16 @@ func TestF4RedriveTakesCallbacksLast(t *testing.T) {
 	req := admin.RedriveRequest{BulkRequest: admin.BulkRequest{Queue: "q", All: true}}
 	res := admin.BulkResult{More: true}
 	for calls := 0; res.More; calls++ {
-		require.Less(t, calls, 10)
+		require.Less(t, calls, 30)
 		var err error
 		res, err = h.Redrive(t.Context(), access.Caller{}, req)
 		require.NoError(t, err)
 		req.ResumeToken = res.ResumeToken
 	}
 	require.EqualValues(t, len(ms), res.Report.Count)
-	for _, key := range []string{"inner", "outer"} {
+	for _, key := range []string{"a", "b", "c"} {
 		b, err := h.GetBatch(t.Context(), access.Caller{}, "q", key)
 		require.NoError(t, err)
-		require.Equal(t, []int64{1, 1}, []int64{b.Unfinished, b.Callbacks}, key)
+		require.Equal(t, []int64{storage.MaxChange, storage.MaxChange}, []int64{b.Unfinished, b.Callbacks}, key)
 	}
 }

@@ -40,25 +40,13 @@ func (a *Admin) Redrive(ctx context.Context, c access.Caller, req RedriveRequest
 	r.op = r.redriveOperation(ctx, func(ctx context.Context, ms []storage.Message) (storage.BatchResult, error) {
 		return r.redriveWithinLimits(ctx, &req, ms)
 	})
-	r.op.pass = redrivePass
+	deferred := map[batchInPass]bool{}
+	r.op.pass = func(m *storage.Message) int { return r.redrivePass(ctx, m, deferred) }
 	r.op.needsTotal = req.Spread > 0
 	if err := r.open(ctx, &v); err != nil {
 		return res, err
 	}
 	return r.serve(ctx)
-}
-
-// redrivePass puts callbacks after the members of their batches, which can be callbacks too. A callback
-// that came first would find no member unfinished, and be released at once (F4).
-func redrivePass(m *storage.Message) int {
-	switch {
-	case m.Flow.AfterBatch == "":
-		return 0
-	case m.Flow.Batch.Key != "":
-		return 1
-	default:
-		return 2
-	}
 }
 
 func (r *run) redriveOperation(ctx context.Context, change func(context.Context, []storage.Message) (storage.BatchResult, error)) operation {

@@ -71,7 +71,8 @@ type operation struct {
 	// unblocks reports that change may end the wait of later messages with the same key or group.
 	unblocks bool
 	// pass, if set, returns the pass in which to change a message. The run makes pass 0 over all its
-	// messages, and then those of the higher passes that it needs. It excludes unblocks.
+	// messages, and then those of the higher passes that it needs. It ignores a message whose pass has
+	// ended. pass excludes unblocks.
 	pass func(m *storage.Message) int
 	// needsTotal makes the run count its messages before it changes any.
 	needsTotal bool
@@ -314,10 +315,11 @@ func (r *run) sampling() bool { return r.req.DryRun && r.state.Count < sampleSiz
 func (r *run) advance(page *storage.ListMessagesResult) (batch []storage.Message) {
 	for i := range page.Messages {
 		m := &page.Messages[i]
+		pass := r.passOf(m)
 		switch reason := r.skipReason(m, page.Now); {
 		case r.arrivedLater(m, page.Now), r.enteredLater(m, page.Now):
-		case r.passOf(m) != r.state.Pass:
-			r.state.needPass(r.passOf(m))
+		case pass != r.state.Pass:
+			r.state.needPass(pass)
 		case int64(len(batch)) >= r.room() && reason == 0:
 			// If a message of the batch is skipped, there is room for this one after all.
 			r.state.LimitReached = len(batch) == 0
