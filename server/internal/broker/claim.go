@@ -181,13 +181,14 @@ func (b *Broker) resolve(ctx context.Context, c access.Caller, r *dispatch.Reque
 }
 
 // accept converts the dispatcher's result to a ClaimResult. It also updates the database clock
-// estimate and reports the claimed members of groups to the key sweep.
+// estimate, reports the claimed members of groups to the key sweep, and omits deleted batches.
 func (b *Broker) accept(ctx context.Context, queue string, got dispatch.Result) ClaimResult {
 	if len(got.Messages) > 0 {
 		got.Sent = b.db.Clock.Anchor(ctx, got.Now, got.Sent)
 	}
 	b.db.Clock.Observe(got.Now, got.Sent)
 	b.Jobs.Claimed(got.Messages, got.GroupRate)
+	b.omitDeletedBatches(ctx, got.Messages)
 	return ClaimResult{Queue: queue, Messages: got.Messages, Replayed: got.Replayed, Now: got.Now, sent: got.Sent}
 }
 

@@ -2,6 +2,7 @@ package broker_test
 
 import (
 	"database/sql"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -70,6 +71,26 @@ func TestF6InheritedBatchNeedsNoRole(t *testing.T) {
 	_, _, err = h.SettleOne(t.Context(), worker, replicatest.Complete(m, storage.NewMessage{Queue: "q"}))
 	require.NoError(t, err)
 	require.Equal(t, "home", h.Take().Message.Flow.Batch.Queue)
+}
+
+// A follow-up in a client transaction inherits by name, so it would join a batch of the new queue.
+func TestF8MemberOfADeletedHomeIsDeliveredWithoutItsBatch(t *testing.T) {
+	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
+		member := storage.NewMessage{Queue: "q", Batch: storage.BatchRef{Queue: "home", Key: "b"}}
+		require.NoError(t, replicatest.ErrorOf(a.Enqueue(t.Context(), access.Caller{}, slices.Repeat([]storage.NewMessage{member}, 3))))
+		first := b.Take().Message.Flow.Batch
+		require.Equal(t, "b", first.Key)
+
+		require.NoError(t, replicatest.ErrorOf(a.DeleteQueue(t.Context(), access.Caller{}, "home", "", true)))
+		require.Zero(t, a.Take().Message.Flow.Batch)
+		require.NoError(t, replicatest.ErrorOf(a.EnqueueOne(t.Context(), access.Caller{}, member)))
+		require.Zero(t, a.Take().Message.Flow.Batch)
+
+		// The other replica still has the deleted queue in its cache.
+		second := b.Take().Message.Flow.Batch
+		require.Equal(t, "b", second.Key)
+		require.NotEqual(t, first.QueueID, second.QueueID)
+	})
 }
 
 func TestF5FollowUpWithUnknownBatchCreatesNoQueue(t *testing.T) {

@@ -80,6 +80,28 @@ func inherit(ms []storage.NewMessage, parent lease.Membership) []storage.NewMess
 	return ms
 }
 
+// omitDeletedBatches clears the batch of each claimed message whose home queue was deleted (F8). A
+// follow-up in a client transaction inherits by name, and would join a batch in a new queue of that name.
+func (b *Broker) omitDeletedBatches(ctx context.Context, ms []storage.Claimed) {
+	var deleted map[int64]bool
+	for i := range ms {
+		m := &ms[i].Message
+		home := m.Flow.Batch.QueueID
+		if m.Flow.Batch.Key == "" || home == m.Ref.QueueID {
+			continue
+		}
+		if deleted == nil {
+			deleted = map[int64]bool{}
+		}
+		if _, checked := deleted[home]; !checked {
+			deleted[home] = b.catalog.IsGone(ctx, m.Flow.Batch.Queue, home)
+		}
+		if deleted[home] {
+			m.Flow.Batch = storage.BatchRef{}
+		}
+	}
+}
+
 // unknownBatch returns the index of the first callback in ms whose batch is unknown, or -1. Storage
 // checks this too, but only after the missing queues have been created.
 func (b *Broker) unknownBatch(ctx context.Context, ms []storage.NewMessage) (int, error) {

@@ -123,6 +123,18 @@ func (cat *Catalog) findInto(ctx context.Context, name string, q *storage.Queue)
 	return true, nil
 }
 
+// IsGone reports whether the queue that had this name and id is known to be deleted. The cache can
+// show only that it exists, because the queue may be newer than the cached one.
+func (cat *Catalog) IsGone(ctx context.Context, name string, id int64) bool {
+	cached, err := cat.byName.Get(ctx, name)
+	if err == nil && cached.ID != id {
+		call, cancel := cat.db.Statement(ctx)
+		defer cancel()
+		_, err = cat.db.GetQueueByID(call, id)
+	}
+	return errors.Is(err, storage.ErrQueueNotFound)
+}
+
 // Confirm saves the lookup that each new long poll on an idle queue would otherwise need.
 func (cat *Catalog) Confirm(name string, id, version int64, at time.Time) {
 	cat.byName.Confirm(name, at, func(q *storage.Queue) bool { return q != nil && q.ID == id && q.Version == version })
