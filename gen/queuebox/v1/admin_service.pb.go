@@ -289,7 +289,8 @@ const (
 	// Applications committed messages that the server has not yet added to this queue, which may not
 	// exist.
 	QueueCause_QUEUE_CAUSE_AWAITING_INGESTION QueueCause = 31
-	// A callback with require_success is held by dead or cancelled members of its batch.
+	// A callback with require_success is held by dead or cancelled members of its batch, or nested
+	// batches wait for each other's callbacks.
 	QueueCause_QUEUE_CAUSE_CALLBACK_HELD QueueCause = 32
 	// Messages are waiting because their group is paused.
 	QueueCause_QUEUE_CAUSE_GROUP_PAUSED QueueCause = 33

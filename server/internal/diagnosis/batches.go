@@ -33,6 +33,8 @@ type awaited struct {
 	ref      storage.BatchRef
 	callback storage.Ref
 	strict   bool // the callback has require_success
+	// cycle lists the quoted keys of the other batches through which this one waits for its own callback.
+	cycle []string
 
 	// deadIn and refusedIn name a queue in which a dead or a refused member was found.
 	deadIn, refusedIn string
@@ -43,12 +45,12 @@ type awaited struct {
 
 // held reports whether the callback will not run even when every member has finished.
 func (b *awaited) held() bool {
-	return b.Cancelled || b.strict && !b.Accepted && b.Outcome.Dead+b.Outcome.Cancelled > 0
+	return b.Cancelled || len(b.cycle) > 0 || b.strict && !b.Accepted && b.Outcome.Dead+b.Outcome.Cancelled > 0
 }
 
 // readBatch returns the batch for which a callback in the named queue waits. It returns nil if the
 // batch has been deleted in the meantime.
-func (dg *Diagnoser) readBatch(ctx context.Context, queue string, callback *storage.Message) (*awaited, error) {
+func (dg *Diagnoser) readBatch(ctx context.Context, queue string, callback *storage.Message, known nesting) (*awaited, error) {
 	b := &awaited{
 		ref:      storage.BatchRef{QueueID: callback.Ref.QueueID, Queue: queue, Key: callback.Flow.AfterBatch},
 		callback: callback.Ref,
@@ -58,6 +60,9 @@ func (dg *Diagnoser) readBatch(ctx context.Context, queue string, callback *stor
 	b.Batch, err = dg.broker.ReadBatch(ctx, b.ref)
 	if errors.Is(err, storage.ErrBatchNotFound) {
 		return nil, nil //nolint:nilnil // documented above
+	}
+	if err == nil && b.Unfinished > 0 {
+		b.cycle, err = dg.findCycle(ctx, b.ref, callback.Flow.Batch, known)
 	}
 	return b, err
 }
@@ -72,8 +77,9 @@ func (dg *Diagnoser) findBatches(ctx context.Context, d *diagnosis) error {
 		return err
 	}
 	d.moreBatches = len(d.Callbacks) > checkedCallbacks || len(callbacks) > checkedBatches
+	known := nesting{}
 	for i := range min(len(callbacks), checkedBatches) {
-		b, err := dg.readBatch(ctx, d.queue.Name, &callbacks[i])
+		b, err := dg.readBatch(ctx, d.queue.Name, &callbacks[i], known)
 		if err != nil {
 			return err
 		}
@@ -222,7 +228,7 @@ func (d *diagnosis) explainBatches() {
 func (d *diagnosis) explainHeld(b *awaited, others int) {
 	f := QueueFinding{Cause: api.CauseCallbackHeld, Problem: true, MessageID: wireid.Message(b.callback)}
 	advice := ""
-	if b.deadIn != "" && b.Outcome.Cancelled == 0 && !b.Cancelled {
+	if b.deadIn != "" && b.Outcome.Cancelled == 0 && !b.Cancelled && len(b.cycle) == 0 {
 		home := ""
 		if b.deadIn != b.ref.Queue {
 			home = " --batch-queue=" + api.ShellQuote(b.ref.Queue)
@@ -263,6 +269,9 @@ func (b *awaited) text() string {
 	case b.Cancelled:
 		// The cancellation was interrupted.
 		return fmt.Sprintf("held by batch %q, which was cancelled and releases no callback", b.ref.Key)
+	case len(b.cycle) > 0:
+		return fmt.Sprintf("held by batch %q, which waits for this callback through %s %s",
+			b.ref.Key, english.PluralWord(len(b.cycle), "batch", ""), english.WordSeries(b.cycle, "and"))
 	case b.held():
 		var failed []string
 		if b.Outcome.Dead > 0 {
@@ -290,6 +299,9 @@ func (b *awaited) decisions() string {
 	cancel := api.QueueCommand("batch cancel", b.ref.Queue, key)
 	if b.Cancelled {
 		return fmt.Sprintf("To cancel the callback too, run `%s`.", cancel)
+	}
+	if len(b.cycle) > 0 {
+		return fmt.Sprintf("To end the cycle, run `%s`.", api.QueueCommand("cancel --id="+wireid.Message(b.callback), b.ref.Queue))
 	}
 	release := api.QueueCommand("batch release", b.ref.Queue, key)
 	return fmt.Sprintf("To run the callback without those members, run `%s`. To give up, run `%s`.", release, cancel)

@@ -94,6 +94,32 @@ func TestDeadMemberDoesNotHoldACallbackThatAcceptsFailures(t *testing.T) {
 	})
 }
 
+func nestedCallback(queue, awaited, home, joined string) storage.NewMessage {
+	return storage.NewMessage{Queue: queue, AfterBatch: awaited, Batch: storage.BatchRef{Queue: home, Key: joined}}
+}
+
+func TestExplainReportsCallbacksThatWaitForEachOther(t *testing.T) {
+	withFlow(t, func(t *testing.T, s flowScene) {
+		s.enqueue(storage.NewMessage{Queue: "parts", Batch: storage.BatchRef{Queue: "q", Key: "a"}})
+		id := s.enqueue(nestedCallback("q", "a", "other", "b"))
+		s.enqueue(nestedCallback("other", "b", "q", "c"))
+		s.enqueue(storage.NewMessage{Queue: "q", AfterBatch: "c"})
+		require.False(t, s.findings()[0].Problem, "nested batches only wait")
+
+		s.enqueue(nestedCallback("q", "c", "q", "a"))
+		f := s.findings()[0]
+		require.Equal(t, api.CauseCallbackHeld, f.Cause)
+		require.True(t, f.Problem)
+		require.Equal(t, id, f.MessageID)
+		require.Empty(t, f.Command)
+		require.Equal(t, []string{`held by batch "a", which waits for this callback through batches "b" and "c". ` +
+			"To end the cycle, run `queuebox-server cancel --id=" + id + " q`"}, s.blockers(id))
+
+		require.NoError(t, replicatest.ErrorOf(s.Cancel(t.Context(), access.Caller{}, api.Target{Queue: "q", MessageID: id})))
+		require.Len(t, s.Poll("other", "w", 1), 1)
+	})
+}
+
 func TestHeldCallbackIsFoundAmongHealthyOnesWithoutAsking(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		for i := range 30 {

@@ -73,7 +73,7 @@ func (dg *Diagnoser) findFlow(ctx context.Context, queue string, x *messageFacts
 	if m.State != storage.StatePending || !m.Flow.Waits() {
 		return nil
 	}
-	if x.batch, err = dg.readBatch(ctx, queue, m); err != nil || x.batch == nil {
+	if x.batch, err = dg.readBatch(ctx, queue, m, nesting{}); err != nil || x.batch == nil {
 		return err
 	}
 	return dg.findIncomingMembers(ctx, x.batch)
