@@ -1,11 +1,14 @@
 package admin_test
 
 import (
+	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
@@ -151,5 +154,43 @@ func TestF4RedriveTakesCallbacksLast(t *testing.T) {
 		b, err := h.GetBatch(t.Context(), access.Caller{}, "q", key)
 		require.NoError(t, err)
 		require.Equal(t, []int64{storage.MaxChange, storage.MaxChange}, []int64{b.Unfinished, b.Callbacks}, key)
+	}
+}
+
+func (s lockingStore) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
+	p.Messages = slices.DeleteFunc(slices.Clone(p.Messages), func(m storage.Message) bool { return m.Ref == s.locked })
+	if len(p.Messages) == 0 {
+		return storage.BatchResult{}, nil
+	}
+	return s.Store.Redrive(ctx, p)
+}
+
+func TestF4RedriveReportsALockedMessageOnce(t *testing.T) {
+	levels := []storage.NewMessage{
+		{Queue: "q", AfterBatch: "a"},
+		{Queue: "q", AfterBatch: "b", Batch: storage.BatchRef{Key: "a"}},
+		{Queue: "q", AfterBatch: "c", Batch: storage.BatchRef{Key: "b"}},
+		{Queue: "q", Batch: storage.BatchRef{Key: "c"}},
+	}
+	for level := range levels {
+		synctest.Test(t, func(t *testing.T) {
+			h := replicatest.New(t)
+			stored, err := h.Enqueue(t.Context(), access.Caller{}, slices.Clone(levels))
+			require.NoError(t, err)
+			for range levels {
+				require.NoError(t, h.Apply(broker.Settlement{Queue: "q", Claim: api.RefOf(h.Take()), Action: storage.ActionDeadLetter}))
+			}
+			locked := stored.Items[level].Ref
+			locking := replicatest.Attach(t, lockingStore{Store: h.Store, locked: locked})
+			req := admin.RedriveRequest{BulkRequest: everything()}
+			res := admin.BulkResult{More: true}
+			for res.More {
+				res, err = locking.Redrive(t.Context(), access.Caller{}, req)
+				require.NoError(t, err)
+				req.ResumeToken = res.ResumeToken
+			}
+			require.EqualValues(t, len(levels)-1, res.Report.Count)
+			require.Equal(t, []admin.Skipped{{Reason: admin.SkipLocked, Count: 1, MessageIDs: []string{wireid.Message(locked)}}}, res.Report.Skipped)
+		})
 	}
 }

@@ -28,9 +28,9 @@ func (r *run) redrivePass(ctx context.Context, m *storage.Message, deferred map[
 	switch {
 	case m.Flow.AfterBatch == "":
 		return 0
-	case m.Flow.Batch.Key == "":
+	case m.Flow.Batch.Key == "", r.skipRedrive(ctx, m) != 0:
 		return callbackPass
-	case current < firstNestedPass, r.skipRedrive(ctx, m) != 0:
+	case current < firstNestedPass:
 		return firstNestedPass
 	case current >= lastNestedPass:
 		return lastNestedPass
@@ -46,7 +46,8 @@ func (r *run) redrivePass(ctx context.Context, m *storage.Message, deferred map[
 }
 
 // awaitsRedrive reports whether the run has yet to redrive a callback that is a member of the batch
-// for which m waits. After an error it reports true, so that the next pass asks again.
+// for which m waits. After an error or at the end of the call it reports true, so
+// that the next pass asks again.
 func (r *run) awaitsRedrive(ctx context.Context, m *storage.Message) bool {
 	if r.filter.Batch.Key != "" {
 		return false // the run selects the members of one batch, of which m is one
@@ -62,9 +63,34 @@ func (r *run) awaitsRedrive(ctx context.Context, m *storage.Message) bool {
 	p.OldestFirst = true
 	p.Bounded = true
 	p.Limit = int(min(b.Outcome.Dead, storage.MaxChange))
-	page, err := r.list(ctx, p)
-	return err != nil || slices.ContainsFunc(page.Messages, func(member storage.Message) bool {
-		selected := !r.arrivedLater(&member, page.Now) && !r.enteredLater(&member, page.Now)
-		return selected && member.Flow.AfterBatch != "" && r.skipRedrive(ctx, &member) == 0
-	})
+	for unseen := b.Outcome.Dead; ; {
+		page, err := r.list(ctx, p)
+		awaited := func(member storage.Message) bool {
+			selected := !r.arrivedLater(&member, page.Now) && !r.enteredLater(&member, page.Now)
+			return selected && member.Flow.AfterBatch != "" && r.skipRedrive(ctx, &member) == 0
+		}
+		if err != nil || slices.ContainsFunc(page.Messages, awaited) {
+			return true
+		}
+		unseen -= int64(len(page.Messages))
+		if page.Next == 0 || unseen <= 0 {
+			return false
+		}
+		if !r.now().Before(r.deadline) {
+			return true
+		}
+		p.After = page.Next
+	}
+}
+
+// laterPass returns a pass after the current one that will list m again, or 0. m is still dead, so
+// each pass for nested callbacks finds it, and only the last may report it as skipped.
+func (r *run) laterPass(m *storage.Message) int {
+	if pass := r.passOf(m); pass > r.state.Pass {
+		return pass
+	}
+	if r.state.Pass >= firstNestedPass && r.state.Pass < lastNestedPass {
+		return lastNestedPass
+	}
+	return 0
 }

@@ -341,10 +341,13 @@ func (r *run) advance(page *storage.ListMessagesResult) (batch []storage.Message
 		}
 		r.state.moveTo(m.Ref.Position, r.newestFirst())
 	}
-	if page.Next == 0 {
-		r.state.endPass()
-	} else {
+	switch {
+	case page.Next != 0:
 		r.state.moveTo(page.Next, r.newestFirst())
+	case len(batch) > 0 && r.state.Pass+r.state.NextPass > 0:
+		// The changes belong to this pass and may need another, so the next, empty page ends it.
+	default:
+		r.state.endPass()
 	}
 	return batch
 }

@@ -42,9 +42,18 @@ func (r *run) changeAll(ctx context.Context, ms []storage.Message, recovered boo
 		return ctx.Err()
 	}
 	for i := range ms {
-		r.state.skip(SkipLocked, ms[i].Ref)
+		r.skipUnchanged(SkipLocked, &ms[i])
 	}
 	return nil
+}
+
+// skipUnchanged reports a matching message as skipped, unless the run will list it again.
+func (r *run) skipUnchanged(reason SkipReason, m *storage.Message) {
+	if pass := r.laterPass(m); pass > 0 {
+		r.state.needPass(pass)
+		return
+	}
+	r.state.skip(reason, m.Ref)
 }
 
 // changeOnce makes one transaction, and returns the messages that it left out.
@@ -96,7 +105,7 @@ func (r *run) listAgain(ctx context.Context, refs []storage.Ref, recovered bool)
 		case m == nil || r.arrivedLater(m, now):
 			r.state.skip(SkipChanged, ref)
 		case r.skipReason(m, now) != 0:
-			r.state.skip(r.skipReason(m, now), ref)
+			r.skipUnchanged(r.skipReason(m, now), m)
 		default:
 			again = append(again, *m)
 		}
