@@ -90,12 +90,16 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	}
 	// Repair the outdated keys before deleting the unused ones, because an outdated key may be
 	// preventing its messages from being claimed.
-	if err := driver.repairScanned(ctx, slices.Concat(outdated, idle), trustCount, &out); err != nil {
+	if err := driver.repairScanned(ctx, outdated, trustCount, &out); err != nil {
 		return out, err
 	}
-	err = driver.repairScanned(ctx, miscounted, countLocked, &out)
+	// A lock means that a member is changing. The next scan looks at its group again.
+	err = driver.repairScanned(ctx, idle, trustCount, &out)
+	if err == nil || errors.Is(err, storage.ErrLocked) {
+		err = driver.repairScanned(ctx, miscounted, countLocked, &out)
+	}
 	if errors.Is(err, storage.ErrLocked) {
-		return out, nil // a member is changing, so the next scan counts again
+		return out, nil
 	}
 	return out, err
 }
