@@ -25,6 +25,7 @@ const (
 	WrongCount        Kind = "wrong count"
 	EarlyCallback     Kind = "early callback"
 	ForbiddenCallback Kind = "forbidden callback"
+	FalseSuccess      Kind = "false success"
 	RepeatedRelease   Kind = "repeated release"
 	LostUpdate        Kind = "lost update"
 	StaleVersion      Kind = "stale version"

@@ -206,6 +206,8 @@ func TestCheck(t *testing.T) {
 		{"callback after a discarded completion", EarlyCallback, finished + "50-60 rewind batch-a/1 after-batch-a/2;" + callback},
 		{"callback after a restored completion", legal, finished + "50-60 rewind batch-a/1:completed after-batch-a/2;" + callback},
 		{"callback of a discarded member", legal, awaited + "50-60 rewind; 70-80 enqueue after-batch-a/3; 100-110 deliver after-batch-a/3 token=b completed=0"},
+		{"callback that is told of a dead member", legal, awaited + "30-40 dead_letter batch-a/1 token=a; 100-110 deliver after-batch-a/2 token=b completed=0 dead=1"},
+		{"callback that is not told of a dead member", FalseSuccess, awaited + "30-40 dead_letter batch-a/1 token=a;" + callback},
 		{"callback released twice", RepeatedRelease, finished + callback + "2000-2010 deliver after-batch-a/2 token=c completed=2"},
 		{"callback released again after a redrive", legal, finished + callback + "200-210 redrive after-batch-a/2; 2000-2010 deliver after-batch-a/2 token=c completed=2"},
 		{

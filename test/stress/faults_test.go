@@ -152,7 +152,9 @@ func (r *run) restorePhysical(ctx context.Context, _ *rand.Rand) {
 
 func (r *run) restoreOffline(ctx context.Context, _ *rand.Rand) { r.restoreLogical(ctx, r.replicas) }
 
-func (r *run) restoreOnline(ctx context.Context, _ *rand.Rand) { r.restoreLogical(ctx, nil) }
+func (r *run) restoreOnline(ctx context.Context, _ *rand.Rand) {
+	r.excuseDeadlocks(func() { r.restoreLogical(ctx, nil) })
+}
 
 func (r *run) restoreLogical(ctx context.Context, stopped []*replica) {
 	var rows []Row

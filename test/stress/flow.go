@@ -118,6 +118,8 @@ func (ep *epoch) checkCallback(p Payload, claims []claim) {
 		for _, member := range ep.awaitedMembers(p) {
 			if !ep.mayHaveFinished(member, c.Span) {
 				ep.fail(EarlyCallback, "a callback was delivered before a member had finished (F1)", p, member)
+			} else if c.BatchOutcome.Dead+c.BatchOutcome.Cancelled == 0 && !ep.mayHaveCompleted(member, c.Span) {
+				ep.fail(FalseSuccess, "a callback was told of no failure although a member had not completed (F2)", p, member)
 			}
 		}
 	}
@@ -161,9 +163,13 @@ func (ep *epoch) awaitedMembers(p Payload) (awaited []Payload) {
 // Members have so many attempts that only a request finishes them. A completion does not count if a
 // rewind undid it. A dead letter does, because a restored member may have been redriven since.
 func (ep *epoch) mayHaveFinished(p Payload, s Span) bool {
-	ever, state := Span{0, s.End}, ep.initial[p].State
-	return state == Completed || state == Settling || ep.mayHave(Complete, p, Span{ep.rewind.Start, s.End}) ||
-		ep.mayHave(DeadLetter, p, ever) || ep.mayHave(Cancel, p, ever)
+	ever := Span{0, s.End}
+	return ep.mayHaveCompleted(p, s) || ep.mayHave(DeadLetter, p, ever) || ep.mayHave(Cancel, p, ever)
+}
+
+func (ep *epoch) mayHaveCompleted(p Payload, s Span) bool {
+	state := ep.initial[p].State
+	return state == Completed || state == Settling || ep.mayHave(Complete, p, Span{ep.rewind.Start, s.End})
 }
 
 // checkReplaced checks that s holds a surviving successor of p, which was cancelled without a

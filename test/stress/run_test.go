@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -45,6 +44,8 @@ type run struct {
 	// endpoints are the proxies directly in front of the database. A failover retargets them.
 	endpoints   []*proxy.Proxy
 	clockOffset time.Duration
+	// excused lists the logged deadlocks that a restore may have caused.
+	excused []string
 	// db connects directly to the current primary.
 	db atomic.Pointer[sql.DB]
 
@@ -188,31 +189,6 @@ func (r *run) execute(url string) []Violation {
 	r.drain(ctx)
 	r.checkDeadlocks()
 	return r.history.Check()
-}
-
-// deadlockText matches a deadlock in the log of a replica or of PostgreSQL.
-var deadlockText = regexp.MustCompile(`(?i).*(deadlock|error 1213).*`)
-
-// checkDeadlocks searches the logs for deadlocks. A caller sees only UNAVAILABLE, but its replica logs
-// the cause. PostgreSQL must have none at all, whereas InnoDB has a few that replicas retry (D2).
-func (r *run) checkDeadlocks() {
-	if r.has(onlineRestore) {
-		return // dropping the tables can deadlock with a replica
-	}
-	var logs []string
-	for _, rep := range r.replicas {
-		logs = append(logs, rep.server.Log())
-	}
-	for _, db := range append(r.formerPrimaries, r.database) {
-		if p, ok := db.(postgres); ok {
-			logs = append(logs, p.Log())
-		}
-	}
-	for _, text := range logs {
-		if at := deadlockText.FindStringIndex(text); at != nil {
-			r.history.Fail(Deadlock, "%.4000s", text[at[0]:])
-		}
-	}
 }
 
 // awaitCoverage waits until each kind of operation has occurred, so that the run cannot pass without

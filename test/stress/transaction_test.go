@@ -10,8 +10,13 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// transact runs work in a client transaction and commits it.
-func (a *actor) transact(ctx context.Context, work func(context.Context, *sql.Tx) error) error {
+// transact runs work in a client transaction and commits it. A deadlock is a violation.
+func (a *actor) transact(ctx context.Context, work func(context.Context, *sql.Tx) error) (err error) {
+	defer func() {
+		if err != nil && deadlockText.MatchString(err.Error()) {
+			a.history.Fail(Deadlock, "in a client transaction: %v", err)
+		}
+	}()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	tx, err := a.db.Load().BeginTx(ctx, nil)
