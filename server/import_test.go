@@ -96,6 +96,13 @@ func TestM11ImportedVersionDoesNotRunAfterANewerOne(t *testing.T) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED, moved[0].GetState(), "it was replaced while it ran")
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PENDING, moved[1].GetState())
 	require.True(t, moved[1].GetReplacePending())
+
+	dead := export("old")[0]
+	dead.State = queueboxv1.MessageState_MESSAGE_STATE_DEAD
+	dead.DeadReason = queueboxv1.DeadReason_DEAD_REASON_REJECTED
+	_, err = h.ImportMessages(h.ctx(), &queueboxv1.ImportMessagesRequest{Queue: "other", Messages: []*queueboxv1.Message{dead}})
+	require.NoError(t, err)
+	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED, export("other")[0].GetState(), "it cannot be redriven")
 }
 
 func TestM11RedrivenMessageKeepsItsAttemptsAfterAnImport(t *testing.T) {

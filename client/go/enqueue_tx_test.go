@@ -60,4 +60,9 @@ func TestEnqueueTx_InsertsNothingIfAMessageIsInvalid(t *testing.T) {
 		require.Equal(t, "requests[1]."+field, e.Field())
 		require.Empty(t, tx.inserted)
 	}
+
+	var e *queuebox.Error
+	_, err := queuebox.EnqueueTx(t.Context(), &recordingTx{}, nil, "q", queuebox.NewMessage{AfterBatch: "b", ExpireTime: time.Unix(1, 0)})
+	require.ErrorAs(t, err, &e)
+	require.Contains(t, e.Field(), "after_batch")
 }

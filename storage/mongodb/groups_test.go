@@ -67,6 +67,7 @@ func TestG5_G6_SweepKeysReachesEveryGroupAndLocksNoIdleQueue(t *testing.T) {
 	require.Equal(t, groups, q.blockedAfterSweep(t))
 	db.clock.Store(new(now.Add(time.Minute)))
 	require.Zero(t, q.blockedAfterSweep(t))
+	require.Positive(t, locks.Load())
 
 	q.settle(t, storage.ActionComplete, append(first, q.claim(t, groups, time.Hour)...)...)
 	db.clock.Store(new(now.Add(2 * time.Minute)))

@@ -388,7 +388,7 @@ func groupDefault(t *testing.T, e *env) {
 	got := e.claimExactly(t, plain[0], e.enqueueOne(t, ordered("k")), e.enqueueOne(t, join, grouped("a")))
 	require.Empty(t, got[0].Message.GroupKey+got[0].Message.OrderingKey)
 	require.True(t, got[0].Message.DefaultGroup)
-	require.False(t, got[1].Message.DefaultGroup || got[2].Message.DefaultGroup)
+	require.False(t, got[2].Message.DefaultGroup)
 	e.complete(t, got[0])
 	e.claimExactly(t, plain[1])
 }

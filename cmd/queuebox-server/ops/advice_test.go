@@ -272,7 +272,10 @@ func (s *scene) repair(in *incident, command string) {
 	problem := s.problem(in.cause)
 	require.Equal(s.t, in.cause != "", problem != nil, "explain reports %v", s.problems())
 	if command == "" {
-		offered := append(embeddedCommand.FindAllString(problem["description"].(string), -1), problem["command"].(string))
+		offered := []string{problem["command"].(string)}
+		if offered[0] == "" {
+			offered = embeddedCommand.FindAllString(problem["description"].(string), -1)
+		}
 		i := slices.IndexFunc(offered, func(command string) bool { return shapeOf(command) == in.explained })
 		require.GreaterOrEqual(s.t, i, 0, "explain offers %q", offered)
 		command = offered[i]

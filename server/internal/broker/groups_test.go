@@ -178,6 +178,13 @@ func TestG4FollowUpJoinsTheDefaultGroup(t *testing.T) {
 	}
 }
 
+func TestG4OrderedMessagesStayOutsideTheDefaultGroup(t *testing.T) {
+	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.PerGroup.MaxInFlight = 1 })
+	ordered := []storage.NewMessage{{Queue: "q", OrderingKey: "a"}, {Queue: "q", OrderingKey: "b"}}
+	require.NoError(t, replicatest.ErrorOf(h.Enqueue(t.Context(), access.Caller{}, ordered)))
+	require.Len(t, h.Poll("q", "w", 2), 2)
+}
+
 func TestG4ReferenceFindsAMemberOfTheDefaultGroup(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.PerGroup.MaxInFlight = 1 })
 	h.Add(1)

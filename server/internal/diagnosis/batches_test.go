@@ -94,6 +94,25 @@ func TestDeadMemberDoesNotHoldACallbackThatAcceptsFailures(t *testing.T) {
 	})
 }
 
+func TestExplainSuggestsNoCommandThatWouldDecideForTheOwner(t *testing.T) {
+	withFlow(t, func(t *testing.T, s flowScene) {
+		id := s.start("b", true)
+		member := s.enqueue(storage.NewMessage{Queue: "parts", Batch: storage.BatchRef{Queue: "q", Key: "b"}})
+		require.NoError(t, replicatest.ErrorOf(s.Cancel(t.Context(), access.Caller{}, api.Target{Queue: "parts", MessageID: member})))
+		s.rejectMember()
+		f := s.findings()[0]
+		require.Equal(t, api.CauseCallbackHeld, f.Cause)
+		require.Empty(t, f.Command, "a redrive cannot release the callback")
+
+		// A cancellation was interrupted after its first step.
+		q, err := s.Store.GetQueue(t.Context(), "q")
+		require.NoError(t, err)
+		_, err = s.Store.MarkBatch(t.Context(), storage.BatchRef{QueueID: q.ID, Queue: "q", Key: "b"}, storage.MarkCancelled)
+		require.NoError(t, err)
+		require.Regexp(t, `^held by batch "b", which was cancelled .*batch cancel q b`, s.blockers(id)[0])
+	})
+}
+
 func nestedCallback(queue, awaited, home, joined string) storage.NewMessage {
 	return storage.NewMessage{Queue: queue, AfterBatch: awaited, Batch: storage.BatchRef{Queue: home, Key: joined}}
 }
