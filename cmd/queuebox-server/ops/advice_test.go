@@ -102,6 +102,14 @@ func messageIncidents() []incident {
 			then:  func(s *scene) { require.Equal(s.t, "MESSAGE_STATUS_CANCELLED", s.callbackStatus()) },
 		},
 		{
+			name: "callbacks wait for each other", cause: "CALLBACK_HELD", explained: "cancel --id",
+			stage: func(s *scene) {
+				s.add(1, &job{BatchKey: "inner"})
+				s.add(1, &job{AfterBatch: "inner", BatchKey: "outer"})
+				s.add(1, &job{AfterBatch: "outer", BatchKey: "inner"})
+			},
+		},
+		{
 			name: "a paused group", cause: "GROUP_PAUSED", explained: "groups resume", documented: []string{"groups resume"},
 			stage: func(s *scene) {
 				s.ok("groups", "pause", "jobs", "tenant-7")
