@@ -931,7 +931,11 @@ type CompleteRequest struct {
 	Result []byte `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`
 	// Messages to enqueue atomically with the completion. At most 1000 per call, counted across all
 	// items of a batch.
-	FollowUps     []*EnqueueRequest `protobuf:"bytes,5,rep,name=follow_ups,json=followUps,proto3" json:"follow_ups,omitempty"`
+	FollowUps []*EnqueueRequest `protobuf:"bytes,5,rep,name=follow_ups,json=followUps,proto3" json:"follow_ups,omitempty"`
+	// Why the work's result could not be stored. The message is completed with this text as its
+	// last_error, and with the reason code "result_dropped". Cannot be combined with result.
+	// Truncated to 2000 bytes.
+	ResultError   string `protobuf:"bytes,6,opt,name=result_error,json=resultError,proto3" json:"result_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -999,6 +1003,13 @@ func (x *CompleteRequest) GetFollowUps() []*EnqueueRequest {
 		return x.FollowUps
 	}
 	return nil
+}
+
+func (x *CompleteRequest) GetResultError() string {
+	if x != nil {
+		return x.ResultError
+	}
+	return ""
 }
 
 // CompleteResponse confirms a completion.
@@ -1417,9 +1428,14 @@ type ReleaseRequest struct {
 	CheckpointSequence int64 `protobuf:"varint,6,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
 	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
 	// the stored text, and empty clears it.
-	Progress      *string `protobuf:"bytes,7,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Progress *string `protobuf:"bytes,7,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
+	// Why this worker cannot handle the message, such as that it does not know the task. The message
+	// shows the text in its last_error, and the server chooses the delay. From an hour after the
+	// message was first found unhandled, the call has the effect of Retry. Cannot be combined with
+	// delay_ms.
+	UnhandledError string `protobuf:"bytes,8,opt,name=unhandled_error,json=unhandledError,proto3" json:"unhandled_error,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReleaseRequest) Reset() {
@@ -1497,6 +1513,13 @@ func (x *ReleaseRequest) GetCheckpointSequence() int64 {
 func (x *ReleaseRequest) GetProgress() string {
 	if x != nil && x.Progress != nil {
 		return *x.Progress
+	}
+	return ""
+}
+
+func (x *ReleaseRequest) GetUnhandledError() string {
+	if x != nil {
+		return x.UnhandledError
 	}
 	return ""
 }
@@ -2504,7 +2527,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x12BatchRenewResponse\x122\n" +
 	"\aresults\x18\x01 \x03(\v2\x18.queuebox.v1.RenewResultR\aresults\x12;\n" +
 	"\vserver_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\xbb\x01\n" +
+	"serverTime\"\xde\x01\n" +
 	"\x0fCompleteRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
@@ -2513,7 +2536,8 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"claimToken\x12\x16\n" +
 	"\x06result\x18\x04 \x01(\fR\x06result\x12:\n" +
 	"\n" +
-	"follow_ups\x18\x05 \x03(\v2\x1b.queuebox.v1.EnqueueRequestR\tfollowUps\"\xec\x01\n" +
+	"follow_ups\x18\x05 \x03(\v2\x1b.queuebox.v1.EnqueueRequestR\tfollowUps\x12!\n" +
+	"\fresult_error\x18\x06 \x01(\tR\vresultError\"\xec\x01\n" +
 	"\x10CompleteResponse\x12'\n" +
 	"\x0falready_settled\x18\x01 \x01(\bR\x0ealreadySettled\x12?\n" +
 	"\rcomplete_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\fcompleteTime\x121\n" +
@@ -2554,7 +2578,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x12DeadLetterResponse\x12'\n" +
 	"\x0falready_settled\x18\x01 \x01(\bR\x0ealreadySettled\x12;\n" +
 	"\vserver_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\x94\x02\n" +
+	"serverTime\"\xbd\x02\n" +
 	"\x0eReleaseRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
@@ -2566,7 +2590,8 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"checkpoint\x18\x05 \x01(\fH\x00R\n" +
 	"checkpoint\x88\x01\x01\x12/\n" +
 	"\x13checkpoint_sequence\x18\x06 \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
-	"\bprogress\x18\a \x01(\tH\x01R\bprogress\x88\x01\x01B\r\n" +
+	"\bprogress\x18\a \x01(\tH\x01R\bprogress\x88\x01\x01\x12'\n" +
+	"\x0funhandled_error\x18\b \x01(\tR\x0eunhandledErrorB\r\n" +
 	"\v_checkpointB\v\n" +
 	"\t_progress\"\xf0\x01\n" +
 	"\x0fReleaseResponse\x12'\n" +

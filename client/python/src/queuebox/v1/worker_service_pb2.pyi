@@ -166,18 +166,20 @@ class BatchRenewResponse(_message.Message):
     def __init__(self, results: _Optional[_Iterable[_Union[RenewResult, _Mapping]]] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class CompleteRequest(_message.Message):
-    __slots__ = ("queue", "message_id", "claim_token", "result", "follow_ups")
+    __slots__ = ("queue", "message_id", "claim_token", "result", "follow_ups", "result_error")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
     RESULT_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_UPS_FIELD_NUMBER: _ClassVar[int]
+    RESULT_ERROR_FIELD_NUMBER: _ClassVar[int]
     queue: str
     message_id: str
     claim_token: str
     result: bytes
     follow_ups: _containers.RepeatedCompositeFieldContainer[_producer_service_pb2.EnqueueRequest]
-    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., result: _Optional[bytes] = ..., follow_ups: _Optional[_Iterable[_Union[_producer_service_pb2.EnqueueRequest, _Mapping]]] = ...) -> None: ...
+    result_error: str
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., result: _Optional[bytes] = ..., follow_ups: _Optional[_Iterable[_Union[_producer_service_pb2.EnqueueRequest, _Mapping]]] = ..., result_error: _Optional[str] = ...) -> None: ...
 
 class CompleteResponse(_message.Message):
     __slots__ = ("already_settled", "complete_time", "follow_up_message_ids", "server_time")
@@ -246,7 +248,7 @@ class DeadLetterResponse(_message.Message):
     def __init__(self, already_settled: bool = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class ReleaseRequest(_message.Message):
-    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "checkpoint", "checkpoint_sequence", "progress")
+    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "checkpoint", "checkpoint_sequence", "progress", "unhandled_error")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -254,6 +256,7 @@ class ReleaseRequest(_message.Message):
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    UNHANDLED_ERROR_FIELD_NUMBER: _ClassVar[int]
     queue: str
     message_id: str
     claim_token: str
@@ -261,7 +264,8 @@ class ReleaseRequest(_message.Message):
     checkpoint: bytes
     checkpoint_sequence: int
     progress: str
-    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ...) -> None: ...
+    unhandled_error: str
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ..., unhandled_error: _Optional[str] = ...) -> None: ...
 
 class ReleaseResponse(_message.Message):
     __slots__ = ("already_settled", "outcome", "available_time", "server_time")
