@@ -669,7 +669,7 @@ func (x *WaitMessageRequest) GetWaitMs() int64 {
 // WaitMessageResponse reports a message's outcome. It never includes the payload or attributes.
 type WaitMessageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ID of the message.
+	// ID of the message. Empty if refused is set.
 	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
 	// True if state is COMPLETED, DEAD or CANCELLED. If false, call again to keep waiting.
 	Finished bool `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
@@ -677,18 +677,31 @@ type WaitMessageResponse struct {
 	State MessageState `protobuf:"varint,3,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
 	// Result passed to Complete.
 	Result []byte `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`
-	// Why the message was dead-lettered. Set only if state is DEAD.
+	// Why the message was dead-lettered. Set only if state is DEAD and refused is not set.
 	DeadReason DeadReason `protobuf:"varint,5,opt,name=dead_reason,json=deadReason,proto3,enum=queuebox.v1.DeadReason" json:"dead_reason,omitempty"`
-	// Reason code from the most recent DeadLetter. Set only if state is DEAD.
+	// Reason code that accompanies last_error, if any. A completed message has "result_dropped" if
+	// its result could not be stored.
 	ReasonCode string `protobuf:"bytes,6,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
-	// Error text from the most recent Retry or DeadLetter. Set only if state is DEAD.
+	// The most recent error, in any state. A completed message may have one from an earlier attempt.
 	LastError string `protobuf:"bytes,7,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
 	// Time on the database clock when the server produced this response.
 	ServerTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	// ID of the message that replaced this one, if an enqueue with replace_pending cancelled it.
 	ReplacedBy string `protobuf:"bytes,9,opt,name=replaced_by,json=replacedBy,proto3" json:"replaced_by,omitempty"`
 	// The latest progress that a worker reported.
-	Progress      string `protobuf:"bytes,10,opt,name=progress,proto3" json:"progress,omitempty"`
+	Progress string `protobuf:"bytes,10,opt,name=progress,proto3" json:"progress,omitempty"`
+	// Number of attempts so far, including one that is running.
+	Attempt int32 `protobuf:"varint,11,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// When the message was enqueued.
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	// When the message was most recently claimed. Not set before the first claim.
+	ClaimTime *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=claim_time,json=claimTime,proto3" json:"claim_time,omitempty"`
+	// When the message was completed, dead-lettered or cancelled.
+	FinishTime *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=finish_time,json=finishTime,proto3" json:"finish_time,omitempty"`
+	// True if a client transaction committed the message and the server refused it, for example
+	// because of its size. The state is then DEAD, reason_code is "refused", last_error gives the
+	// reason and finish_time is not set. Like a dead message, it runs only if an operator retries it.
+	Refused       bool `protobuf:"varint,15,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -791,6 +804,41 @@ func (x *WaitMessageResponse) GetProgress() string {
 		return x.Progress
 	}
 	return ""
+}
+
+func (x *WaitMessageResponse) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *WaitMessageResponse) GetCreateTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreateTime
+	}
+	return nil
+}
+
+func (x *WaitMessageResponse) GetClaimTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ClaimTime
+	}
+	return nil
+}
+
+func (x *WaitMessageResponse) GetFinishTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.FinishTime
+	}
+	return nil
+}
+
+func (x *WaitMessageResponse) GetRefused() bool {
+	if x != nil {
+		return x.Refused
+	}
+	return false
 }
 
 // Batch is a set of messages that callbacks can wait for. Its record lasts while a member or
@@ -1606,7 +1654,7 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\n" +
 	"message_id\x18\x02 \x01(\tR\tmessageId\x12'\n" +
 	"\x0fidempotency_key\x18\x03 \x01(\tR\x0eidempotencyKey\x12\x17\n" +
-	"\await_ms\x18\x04 \x01(\x03R\x06waitMs\"\x8d\x03\n" +
+	"\await_ms\x18\x04 \x01(\x03R\x06waitMs\"\xf6\x04\n" +
 	"\x13WaitMessageResponse\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1a\n" +
@@ -1624,7 +1672,15 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\vreplaced_by\x18\t \x01(\tR\n" +
 	"replacedBy\x12\x1a\n" +
 	"\bprogress\x18\n" +
-	" \x01(\tR\bprogress\"\x83\x03\n" +
+	" \x01(\tR\bprogress\x12\x18\n" +
+	"\aattempt\x18\v \x01(\x05R\aattempt\x12;\n" +
+	"\vcreate_time\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"createTime\x129\n" +
+	"\n" +
+	"claim_time\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\tclaimTime\x12;\n" +
+	"\vfinish_time\x18\x0e \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"finishTime\x12\x18\n" +
+	"\arefused\x18\x0f \x01(\bR\arefused\"\x83\x03\n" +
 	"\x05Batch\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1b\n" +
 	"\tbatch_key\x18\x02 \x01(\tR\bbatchKey\x12)\n" +
@@ -1758,32 +1814,35 @@ var file_queuebox_v1_producer_service_proto_depIdxs = []int32{
 	21, // 11: queuebox.v1.WaitMessageResponse.state:type_name -> queuebox.v1.MessageState
 	22, // 12: queuebox.v1.WaitMessageResponse.dead_reason:type_name -> queuebox.v1.DeadReason
 	20, // 13: queuebox.v1.WaitMessageResponse.server_time:type_name -> google.protobuf.Timestamp
-	20, // 14: queuebox.v1.Batch.create_time:type_name -> google.protobuf.Timestamp
-	8,  // 15: queuebox.v1.GetBatchResponse.batch:type_name -> queuebox.v1.Batch
-	8,  // 16: queuebox.v1.CancelBatchResponse.batch:type_name -> queuebox.v1.Batch
-	8,  // 17: queuebox.v1.ReleaseBatchResponse.batch:type_name -> queuebox.v1.Batch
-	17, // 18: queuebox.v1.DeclareQueueResponse.differences:type_name -> queuebox.v1.SettingDifference
-	0,  // 19: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
-	2,  // 20: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
-	4,  // 21: queuebox.v1.ProducerService.Cancel:input_type -> queuebox.v1.CancelRequest
-	6,  // 22: queuebox.v1.ProducerService.WaitMessage:input_type -> queuebox.v1.WaitMessageRequest
-	9,  // 23: queuebox.v1.ProducerService.GetBatch:input_type -> queuebox.v1.GetBatchRequest
-	11, // 24: queuebox.v1.ProducerService.CancelBatch:input_type -> queuebox.v1.CancelBatchRequest
-	13, // 25: queuebox.v1.ProducerService.ReleaseBatch:input_type -> queuebox.v1.ReleaseBatchRequest
-	15, // 26: queuebox.v1.ProducerService.DeclareQueue:input_type -> queuebox.v1.DeclareQueueRequest
-	1,  // 27: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
-	3,  // 28: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
-	5,  // 29: queuebox.v1.ProducerService.Cancel:output_type -> queuebox.v1.CancelResponse
-	7,  // 30: queuebox.v1.ProducerService.WaitMessage:output_type -> queuebox.v1.WaitMessageResponse
-	10, // 31: queuebox.v1.ProducerService.GetBatch:output_type -> queuebox.v1.GetBatchResponse
-	12, // 32: queuebox.v1.ProducerService.CancelBatch:output_type -> queuebox.v1.CancelBatchResponse
-	14, // 33: queuebox.v1.ProducerService.ReleaseBatch:output_type -> queuebox.v1.ReleaseBatchResponse
-	16, // 34: queuebox.v1.ProducerService.DeclareQueue:output_type -> queuebox.v1.DeclareQueueResponse
-	27, // [27:35] is the sub-list for method output_type
-	19, // [19:27] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	20, // 14: queuebox.v1.WaitMessageResponse.create_time:type_name -> google.protobuf.Timestamp
+	20, // 15: queuebox.v1.WaitMessageResponse.claim_time:type_name -> google.protobuf.Timestamp
+	20, // 16: queuebox.v1.WaitMessageResponse.finish_time:type_name -> google.protobuf.Timestamp
+	20, // 17: queuebox.v1.Batch.create_time:type_name -> google.protobuf.Timestamp
+	8,  // 18: queuebox.v1.GetBatchResponse.batch:type_name -> queuebox.v1.Batch
+	8,  // 19: queuebox.v1.CancelBatchResponse.batch:type_name -> queuebox.v1.Batch
+	8,  // 20: queuebox.v1.ReleaseBatchResponse.batch:type_name -> queuebox.v1.Batch
+	17, // 21: queuebox.v1.DeclareQueueResponse.differences:type_name -> queuebox.v1.SettingDifference
+	0,  // 22: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
+	2,  // 23: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
+	4,  // 24: queuebox.v1.ProducerService.Cancel:input_type -> queuebox.v1.CancelRequest
+	6,  // 25: queuebox.v1.ProducerService.WaitMessage:input_type -> queuebox.v1.WaitMessageRequest
+	9,  // 26: queuebox.v1.ProducerService.GetBatch:input_type -> queuebox.v1.GetBatchRequest
+	11, // 27: queuebox.v1.ProducerService.CancelBatch:input_type -> queuebox.v1.CancelBatchRequest
+	13, // 28: queuebox.v1.ProducerService.ReleaseBatch:input_type -> queuebox.v1.ReleaseBatchRequest
+	15, // 29: queuebox.v1.ProducerService.DeclareQueue:input_type -> queuebox.v1.DeclareQueueRequest
+	1,  // 30: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
+	3,  // 31: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
+	5,  // 32: queuebox.v1.ProducerService.Cancel:output_type -> queuebox.v1.CancelResponse
+	7,  // 33: queuebox.v1.ProducerService.WaitMessage:output_type -> queuebox.v1.WaitMessageResponse
+	10, // 34: queuebox.v1.ProducerService.GetBatch:output_type -> queuebox.v1.GetBatchResponse
+	12, // 35: queuebox.v1.ProducerService.CancelBatch:output_type -> queuebox.v1.CancelBatchResponse
+	14, // 36: queuebox.v1.ProducerService.ReleaseBatch:output_type -> queuebox.v1.ReleaseBatchResponse
+	16, // 37: queuebox.v1.ProducerService.DeclareQueue:output_type -> queuebox.v1.DeclareQueueResponse
+	30, // [30:38] is the sub-list for method output_type
+	22, // [22:30] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_producer_service_proto_init() }

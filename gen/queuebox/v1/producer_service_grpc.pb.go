@@ -45,7 +45,8 @@ type ProducerServiceClient interface {
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
 	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
-	// changes nothing and is safe to retry.
+	// reports a message that the server refused after a transactional enqueue as dead. It changes
+	// nothing and is safe to retry.
 	WaitMessage(ctx context.Context, in *WaitMessageRequest, opts ...grpc.CallOption) (*WaitMessageResponse, error)
 	// GetBatch returns the counts of a batch, or fails with BATCH_NOT_FOUND. It requires the producer
 	// or observer role on the batch's home queue.
@@ -169,7 +170,8 @@ type ProducerServiceServer interface {
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
 	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
-	// changes nothing and is safe to retry.
+	// reports a message that the server refused after a transactional enqueue as dead. It changes
+	// nothing and is safe to retry.
 	WaitMessage(context.Context, *WaitMessageRequest) (*WaitMessageResponse, error)
 	// GetBatch returns the counts of a batch, or fails with BATCH_NOT_FOUND. It requires the producer
 	// or observer role on the batch's home queue.

@@ -124,7 +124,7 @@ class WaitMessageRequest(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class WaitMessageResponse(_message.Message):
-    __slots__ = ("message_id", "finished", "state", "result", "dead_reason", "reason_code", "last_error", "server_time", "replaced_by", "progress")
+    __slots__ = ("message_id", "finished", "state", "result", "dead_reason", "reason_code", "last_error", "server_time", "replaced_by", "progress", "attempt", "create_time", "claim_time", "finish_time", "refused")
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +135,11 @@ class WaitMessageResponse(_message.Message):
     SERVER_TIME_FIELD_NUMBER: _ClassVar[int]
     REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_TIME_FIELD_NUMBER: _ClassVar[int]
+    FINISH_TIME_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
     message_id: str
     finished: bool
     state: _message_pb2.MessageState
@@ -145,7 +150,12 @@ class WaitMessageResponse(_message.Message):
     server_time: _timestamp_pb2.Timestamp
     replaced_by: str
     progress: str
-    def __init__(self, message_id: _Optional[str] = ..., finished: bool = ..., state: _Optional[_Union[_message_pb2.MessageState, str]] = ..., result: _Optional[bytes] = ..., dead_reason: _Optional[_Union[_message_pb2.DeadReason, str]] = ..., reason_code: _Optional[str] = ..., last_error: _Optional[str] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., replaced_by: _Optional[str] = ..., progress: _Optional[str] = ...) -> None: ...
+    attempt: int
+    create_time: _timestamp_pb2.Timestamp
+    claim_time: _timestamp_pb2.Timestamp
+    finish_time: _timestamp_pb2.Timestamp
+    refused: bool
+    def __init__(self, message_id: _Optional[str] = ..., finished: bool = ..., state: _Optional[_Union[_message_pb2.MessageState, str]] = ..., result: _Optional[bytes] = ..., dead_reason: _Optional[_Union[_message_pb2.DeadReason, str]] = ..., reason_code: _Optional[str] = ..., last_error: _Optional[str] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., replaced_by: _Optional[str] = ..., progress: _Optional[str] = ..., attempt: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., claim_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., finish_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., refused: bool = ...) -> None: ...
 
 class Batch(_message.Message):
     __slots__ = ("queue", "batch_key", "unfinished_count", "completed_count", "dead_count", "cancelled_count", "waiting_callback_count", "released", "cancelled", "create_time")

@@ -87,7 +87,8 @@ class ProducerServiceServicer(object):
     def WaitMessage(self, request, context):
         """WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
         fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
-        changes nothing and is safe to retry.
+        reports a message that the server refused after a transactional enqueue as dead. It changes
+        nothing and is safe to retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
