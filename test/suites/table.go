@@ -335,7 +335,7 @@ func table() []suite {
 			name:     "smoke-frameworks",
 			about:    "One framework page per language",
 			parallel: 32,
-			command: `scripts/test sqlite,postgres -run 'TestFrameworks/^(django|node|spring|go)$/^(drizzle|boot4|gorm)$' \
+			command: `scripts/test sqlite,postgres -run 'TestFrameworks/^(django|node|spring|go)$/^(default|drizzle|boot4|gorm)$/Failures' \
 				./test/sdk -sdk="$SDKS" $FLAGS`,
 		},
 		{
