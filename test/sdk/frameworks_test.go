@@ -19,13 +19,18 @@ import (
 )
 
 // frameworkPages lists the pages in docs/frameworks, with the SDK and any other program that each needs.
-var frameworkPages = []struct{ name, lang, program string }{
-	{"django", "python", "python3.13"},
-	{"fastapi", "python", ""},
-	{"sqlalchemy", "python", ""},
-	{"spring", "java", ""},
-	{"node", "typescript", ""},
-	{"go", "go", ""},
+var frameworkPages = []struct {
+	name, lang, program string
+	// keywordArguments is set if a payload is a function's arguments, so that a release cannot
+	// handle a payload with a field that it does not know.
+	keywordArguments bool
+}{
+	{name: "django", lang: "python", program: "python3.13", keywordArguments: true},
+	{name: "fastapi", lang: "python"},
+	{name: "sqlalchemy", lang: "python"},
+	{name: "spring", lang: "java"},
+	{name: "node", lang: "typescript"},
+	{name: "go", lang: "go"},
 }
 
 // TestFrameworks follows each framework page in an empty directory, and takes the resulting
@@ -62,7 +67,9 @@ func TestFrameworks(t *testing.T) {
 					a.setUp(p.setup, &building)
 					a.stage("Failures", func(a *application) { a.exercise(p) })
 					if overlay, ok := overlays[variant]; ok {
-						a.stage("SecondRelease", func(a *application) { a.rollOut(p, a.buildRelease(overlay, &building)) })
+						a.stage("SecondRelease", func(a *application) {
+							a.rollOut(p, a.buildRelease(overlay, &building), page.keywordArguments)
+						})
 					}
 					a.stage("OwnTest", func(a *application) { a.runOwnTest(p, &building) })
 				})

@@ -76,13 +76,14 @@ func (a *application) buildRelease(overlay []string, building *sync.Mutex) relea
 // rollOut deploys the second release, rolls it back and deploys it again. Each release inherits a
 // backlog from the other. A backlog is built while the server is stopped, because the web process
 // may run a worker too.
-func (a *application) rollOut(p project, second release) {
+func (a *application) rollOut(p project, second release, keywordArguments bool) {
 	first := a.release
 	_, err := a.db.ExecContext(a.t.Context(), "CREATE TABLE receipts (order_id bigint)")
 	require.NoError(a.t, err)
 
 	old := a.deploy(p)
 	a.requirePolicy(firstMaxAttempts, "tea", "the first deployment")
+	a.requireShipped("the first deployment")
 
 	a.release = second
 	current := a.deploy(p)
@@ -103,21 +104,29 @@ func (a *application) rollOut(p project, second release) {
 	a.requireShipped("the second release inherited a backlog")
 	a.requireReceipts("the first release stopped")
 
+	unhandled := backlogSize + 1 // the receipts, with that of orderInEveryWay
 	a.withoutServer(func() {
 		a.release = second
 		a.orderBacklog(receiptItem)
 		a.orderInEveryWay()
 		a.stop(syscall.SIGKILL, current...)
+		if keywordArguments {
+			unhandled = a.waitingRows()
+		}
 	})
 	a.release = first
 	old = a.deploy(p)
 	a.requirePolicy(firstMaxAttempts, "tea", "the rollback")
-	a.requireReceiptsPending()
+	a.requireUnhandled(unhandled)
+	if !keywordArguments {
+		a.requireShipped("the first release inherited a backlog")
+	}
 	a.stop(syscall.SIGTERM, old...)
 
 	a.release = second
 	a.deploy(p)
 	a.requirePolicy(secondMaxAttempts, receiptItem, "the second release returned")
+	a.requireShipped("the second release returned")
 	a.requireReceipts("the second release returned")
 }
 
@@ -134,7 +143,8 @@ func (a *application) requirePolicy(maxAttempts int32, item, after string) {
 		return out.GetQueue().GetMaxAttempts() == maxAttempts
 	})
 	a.order(item)
-	newest := slices.MaxFunc(a.requireShipped(after), func(x, y *pb.Message) int {
+	a.until("the order's message to arrive", func() bool { return a.waitingRows() == 0 })
+	newest := slices.MaxFunc(a.messages(), func(x, y *pb.Message) int {
 		return x.GetCreateTime().AsTime().Compare(y.GetCreateTime().AsTime())
 	})
 	require.Equalf(a.t, maxAttempts, newest.GetMaxAttempts(), "a message's max_attempts after %s", after)
@@ -175,37 +185,37 @@ func isReceipt(m *pb.Message) bool {
 	return strings.HasSuffix(m.GetAttributes()[taskAttribute], "receipt")
 }
 
-// unfinishedReceipts returns the receipt messages that have not completed.
-func (a *application) unfinishedReceipts() (receipts []*pb.Message) {
+// unfinished returns the messages that have not completed. None may be dead.
+func (a *application) unfinished() (messages []*pb.Message) {
 	for _, m := range a.messages() {
-		if isReceipt(m) && m.GetState() != pb.MessageState_MESSAGE_STATE_COMPLETED {
-			require.NotEqual(a.t, pb.MessageState_MESSAGE_STATE_DEAD, m.GetState(), m.GetLastError())
-			receipts = append(receipts, m)
+		require.NotEqual(a.t, pb.MessageState_MESSAGE_STATE_DEAD, m.GetState(), m.GetLastError())
+		if m.GetState() != pb.MessageState_MESSAGE_STATE_COMPLETED {
+			messages = append(messages, m)
 		}
 	}
-	return receipts
+	return messages
 }
 
 // requireReceipts waits for the receipt messages, and checks that each has taken effect once.
 func (a *application) requireReceipts(after string) {
-	a.until("the receipts after "+after, func() bool { return len(a.unfinishedReceipts()) == 0 })
+	a.until("the receipts after "+after, func() bool { return len(a.unfinished()) == 0 })
 	orders := a.rows("SELECT id FROM orders WHERE item = '" + receiptItem + "' ORDER BY 1")
 	require.Equalf(a.t, orders, a.rows("SELECT order_id FROM receipts ORDER BY 1"), "one receipt per order after %s", after)
 }
 
-// requireReceiptsPending checks that the first release returns the receipts of its backlog, with
-// an error and without spending an attempt.
-func (a *application) requireReceiptsPending() {
-	var receipts []*pb.Message
-	a.until("the first release to return each receipt with an error", func() bool {
-		receipts = a.unfinishedReceipts()
-		return !slices.ContainsFunc(receipts, func(m *pb.Message) bool {
+// requireUnhandled checks that the first release completes all but n messages, and returns those
+// with an error and without spending an attempt.
+func (a *application) requireUnhandled(n int) {
+	var left []*pb.Message
+	a.until("the first release to complete each message or return it with an error", func() bool {
+		left = a.unfinished()
+		return !slices.ContainsFunc(left, func(m *pb.Message) bool {
 			return m.GetState() != pb.MessageState_MESSAGE_STATE_PENDING || m.GetLastError() == ""
 		})
 	})
-	require.Len(a.t, receipts, backlogSize+1, "the receipts of the backlog and of orderInEveryWay remain")
-	for _, m := range receipts {
-		require.Zero(a.t, m.GetAttempt(), "an unknown task spends no attempt")
-		require.Contains(a.t, m.GetLastError(), "receipt", "the error names the task")
+	require.Len(a.t, left, n, "the messages that only the second release handles remain")
+	for _, m := range left {
+		require.Zero(a.t, m.GetAttempt(), "an unhandled message spends no attempt: %s", m.GetLastError())
+		require.Contains(a.t, m.GetLastError(), m.GetAttributes()[taskAttribute], "the error names the task")
 	}
 }
