@@ -31,7 +31,9 @@ func undecodablePayload(s *scenario) {
 }
 
 func handlerErrors(s *scenario) {
-	s.besideNeighbor(func(*driver) {
+	s.besideNeighbor(func(d *driver) {
+		s.retried("throwing retries", s.enqueue(throw))
+		d.awaitLog("handler failed")
 		s.Contains(s.retried("invalid error text is sanitized", s.enqueue(step("throw_invalid"))), "bad")
 		long := step("throw", obj{"text": "x" + strings.Repeat("😀", 5000)})
 		s.Contains(s.retried("long error text is truncated", s.enqueue(long)), "x😀")
@@ -40,20 +42,21 @@ func handlerErrors(s *scenario) {
 }
 
 func rejectedSettlement(s *scenario) {
+	conflicting := s.conflictingFollowUp()
 	next := s.on("next")
-	s.must(s.api.Enqueue(s.t.Context(), &pb.EnqueueRequest{Queue: next.queue, IdempotencyKey: "used"}))
+	kept := followUp(next.queue, obj{"data": 1})
 	s.besideNeighbor(func(d *driver) {
 		// Hold the first call, so that valid and invalid settlements share the next batch.
 		resume := s.hold(func(f frame) bool { return len(settlements(f)) > 0 })
 		gate, open := s.gate()
 		var good, bad []string
-		for _, rejected := range []obj{
-			followUp(next.queue, obj{"data": 1, "key": "used"}),
-			step("return_large", obj{"size": 1<<20 + 1}),
-			step("return_large", obj{"size": 20 << 20}), // gRPC rejects the whole call
+		for _, rejected := range [][]obj{
+			{conflicting},
+			{kept, step("return_large", obj{"size": 1<<20 + 1})},
+			{kept, step("return_large", obj{"size": 20 << 20})}, // gRPC rejects the whole call
 		} {
 			good = append(good, s.enqueueMany(3, gate)...)
-			bad = append(bad, s.enqueue(gate, rejected))
+			bad = append(bad, s.enqueue(append([]obj{gate}, rejected...)...))
 		}
 		d.await("started", bad...)
 		open()
@@ -61,9 +64,10 @@ func rejectedSettlement(s *scenario) {
 		d.await("finished", bad...)
 		resume()
 		s.completes("a rejected item does not fail its batch", good...)
-		for _, id := range bad {
-			s.invalidResult(id)
-		}
+		s.requireInvalidFollowUp(bad[0])
+		s.requireDroppedResult(bad[1])
+		s.requireDroppedResult(bad[2])
+		s.Len(next.messages(), 2, "K11: a dropped result keeps its follow-ups")
 	})
 }
 
@@ -99,24 +103,56 @@ func errorCauses(s *scenario) {
 	s.LessOrEqual(len(text), 2000, "the error text has at most 2,000 bytes")
 }
 
-// invalidResult checks that a handler that succeeded runs once, and returns the error text.
-func (s *scenario) invalidResult(id string) string {
-	m := s.ends("K11: a result that can never be stored is dead-lettered", "DEAD after REJECTED", id)
-	s.Equal("invalid_result", m.GetReasonCode())
+// requireDroppedResult checks that a message completes without its result, and returns the cause.
+func (s *scenario) requireDroppedResult(id string) string {
+	m := s.ends("K11: work completes even if its result cannot be stored", "COMPLETED", id)
+	s.Equal("result_dropped", m.GetReasonCode(), "a dropped result is reported")
 	s.NotEmpty(m.GetLastError(), "the cause is stored")
+	s.Empty(m.GetResult())
 	return m.GetLastError()
 }
 
-func invalidResults(s *scenario) {
+func droppedResults(s *scenario) {
+	next := s.on("next")
 	s.besideNeighbor(func(*driver) {
-		s.invalidResult(s.enqueue(step("return_invalid")))
-		s.Contains(s.invalidResult(s.enqueue(step("return_nan"))), "price", "the error names the value's path")
+		id := s.enqueue(followUp(next.queue, obj{"data": 1}), step("return_invalid"))
+		cause := s.requireDroppedResult(id)
+		s.Len(next.messages(), 1, "K11: a dropped result keeps its follow-ups")
+		s.Contains(s.requireDroppedResult(s.enqueue(step("return_nan"))), "price", "the error names the value's path")
+
+		producer := s.connect()
+		want := result{ID: id, State: "COMPLETED", Attempt: 1, Finished: true, ReasonCode: "result_dropped", LastError: cause}
+		s.Equal(want, producer.state(obj{"id": id}), "the state shows a dropped result")
+		e := producer.fails("a dropped result is not an empty one", "wait", obj{"id": id, "timeout_ms": time.Hour.Milliseconds()})
+		s.Contains(e.Message, "dropped", "the error says that the result was dropped")
+	})
+}
+
+// conflictingFollowUp returns a step that adds a follow-up whose key belongs to another message.
+func (s *scenario) conflictingFollowUp() obj {
+	queue := s.on("conflict").queue
+	s.must(s.api.Enqueue(s.t.Context(), &pb.EnqueueRequest{Queue: queue, IdempotencyKey: "used"}))
+	return followUp(queue, obj{"data": 1, "key": "used"})
+}
+
+// requireInvalidFollowUp checks that a message neither completes without its follow-up nor runs again.
+func (s *scenario) requireInvalidFollowUp(id string) {
+	m := s.ends("K11: a follow-up that can never be stored dead-letters its message", "DEAD after REJECTED", id)
+	s.Equal("invalid_follow_up", m.GetReasonCode())
+	s.NotEmpty(m.GetLastError(), "the cause is stored")
+}
+
+func invalidFollowUps(s *scenario) {
+	conflicting := s.conflictingFollowUp()
+	s.besideNeighbor(func(*driver) {
+		s.requireInvalidFollowUp(s.enqueue(conflicting, step("return", obj{"value": 1})))
+		s.requireInvalidFollowUp(s.enqueue(conflicting, step("return_invalid")))
 
 		// The SDK may refuse this follow-up at once. The handler then fails, and has not succeeded.
 		id := s.enqueue(followUp(s.queue, obj{"data": 1, "invalid_key": true}))
 		s.until("a settlement", func() bool { return s.message(id).GetLastError() != "" })
 		if state(s.message(id)) != "PENDING after RETRIED" {
-			s.invalidResult(id)
+			s.requireInvalidFollowUp(id)
 		}
 	})
 }
@@ -130,35 +166,15 @@ func typedPayloads(s *scenario) {
 		Receipt   string    `json:"receipt"`
 	}
 	s.connect().work(0, obj{"queues": []obj{workQueue(s.queue, 1, obj{"codec": "typed", "echo": true})}})
-	handle := func(payload string) (m *pb.Message, echoed order) {
-		id := s.enqueuePayloads(payload)[0]
-		s.until("the end of an attempt", func() bool {
-			m = s.message(id)
-			return m.GetClaimTime() != nil && state(m) != "PROCESSING"
-		})
-		if state(m) == "COMPLETED" {
-			s.NoErrorf(json.Unmarshal(m.GetResult(), &echoed), "the result has the portable forms: %s", m.GetResult())
-			echoed.PaidAt = echoed.PaidAt.UTC()
-		}
-		return m, echoed
+	echo := func(rule, payload string) (echoed order) {
+		m := s.ends(rule, "COMPLETED", s.enqueuePayloads(payload)[0])
+		s.NoErrorf(json.Unmarshal(m.GetResult(), &echoed), "the result has the portable forms: %s", m.GetResult())
+		echoed.PaidAt = echoed.PaidAt.UTC()
+		return echoed
 	}
-	m, got := handle(`{"unit_price":5,"gift_note":"hi","total":"12345678901234567.80","paid_at":"2030-01-02T05:04:05+02:00","receipt":"+/8=","added":1}`)
-	s.Equal(order{5, "hi", "12345678901234567.80", time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC), "+/8="}, got, "portable values are intact: %s", m.GetLastError())
-
-	for _, c := range []struct{ payload, sent, declared string }{
-		{`{"UnitPrice":5,"gift_note":"hi"}`, "UnitPrice", "unit_price"},
-		{`{"unit_price":5,"giftNote":"hi"}`, "giftNote", "gift_note"},
-		{`{"unit_price":5,"gift-note":"hi"}`, "gift-note", "gift_note"},
-		{`{"unit_price":5,"Gift_Note":"hi"}`, "Gift_Note", "gift_note"},
-	} {
-		if m, got = handle(c.payload); state(m) == "COMPLETED" {
-			s.Equal([]any{5, "hi"}, []any{got.UnitPrice, got.GiftNote}, "a misspelled field is not silently lost: %s", c.payload)
-			continue
-		}
-		s.Equal("decode_error", m.GetReasonCode(), m.GetLastError())
-		s.Contains(m.GetLastError(), c.sent, "the error names both spellings")
-		s.Contains(m.GetLastError(), c.declared, "the error names both spellings")
-	}
-	m, _ = handle(`{"gift_note":"hi"}`)
-	s.Equal("decode_error", m.GetReasonCode(), "a missing required field is an error")
+	got := echo("portable values are decoded",
+		`{"unit_price":5,"gift":true,"gift_note":"hi","total":"12345678901234567.80","paid_at":"2030-01-02T05:04:05+02:00","receipt":"+/8="}`)
+	s.Equal(order{5, "hi", "12345678901234567.80", time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC), "+/8="}, got, "portable values are intact")
+	s.Equal(order{UnitPrice: 5}, echo("an older payload lacks a new field", `{"unit_price":5}`))
+	s.Equal(order{UnitPrice: 5}, echo("an unknown field is ignored", `{"unit_price":5,"added":1,"giftNote":"hi"}`))
 }

@@ -42,7 +42,7 @@ func fanIn(s *scenario) {
 	s.completes("a release lets the callback run", held)
 
 	s.Equal("BATCH_CLOSED", d.fails("F4: a released batch is closed", "enqueue", obj{"message": member()}).Reason)
-	s.invalidResult(s.enqueue(followUp(s.queue, member())))
+	s.requireInvalidFollowUp(s.enqueue(followUp(s.queue, member())))
 }
 
 // membership is the group and the batch of a message.

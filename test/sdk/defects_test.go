@@ -170,7 +170,7 @@ func crashesOnErrorText(s *scenario) defect {
 }
 
 func hidesRejection(*scenario) defect {
-	return defect{failure: "can never be stored is dead-lettered", wire: each(func(r *pb.CompleteRequest) { r.Result = nil })}
+	return defect{failure: "a dropped result is reported", wire: each(func(r *pb.CompleteRequest) { r.ResultError = "" })}
 }
 
 func ignoresNegativeDelay(*scenario) defect {
@@ -266,6 +266,19 @@ func returnsNoReference(*scenario) defect {
 	return defect{failure: "the SDK generates the reference", output: onSuccess(func(r *result) { r.Reference = "" })}
 }
 
+func leavesEnqueueUncommitted(*scenario) defect {
+	return defect{failure: "has committed when it returns", command: func(c obj) { delete(c, "autocommit") }}
+}
+
+// checksBeforeEnqueue sends a query in place of the application's statement.
+func checksBeforeEnqueue(s *scenario) defect {
+	return defect{failure: "an enqueue sends one statement", command: func(c obj) { c["sql"] = "SELECT 1 FROM " + s.queue }}
+}
+
+func hidesRefusal(*scenario) defect {
+	return defect{failure: "a refused row is reported", wire: each(func(r *pb.WaitMessageResponse) { r.Refused = false })}
+}
+
 // commitsAfterLostClaim writes the row that an SDK would commit if it only reported the loss.
 func commitsAfterLostClaim(s *scenario) defect {
 	return defect{failure: "a lost claim commits nothing", output: func(o *output) {
@@ -313,6 +326,28 @@ func isAlwaysHealthy(*scenario) defect {
 	return defect{failure: "only a running worker is healthy", output: onSuccess(func(r *result) { r.Healthy = true })}
 }
 
+func staysHealthyWhenStuck(*scenario) defect {
+	return defect{failure: "this one is stuck", output: onSuccess(func(r *result) { r.Healthy = r.Healthy || r.State == "stuck" })}
+}
+
+func exitsWhenStuck(s *scenario) defect {
+	return defect{failure: "the driver exited", output: func(o *output) {
+		if o.Event == "cancelled" {
+			_ = s.drivers[0].cmd.Process.Kill()
+		}
+	}}
+}
+
+func keepsContext(*scenario) defect {
+	var left string
+	return defect{failure: "each job starts with a fresh context", output: func(o *output) {
+		if o.Event == "started" {
+			o.Context = left
+			left = "ada"
+		}
+	}}
+}
+
 func hidesBackgroundError(*scenario) defect {
 	return defect{failure: "a failed worker reports its error", output: onSuccess(func(r *result) { r.Error = nil })}
 }
@@ -321,13 +356,23 @@ func dropsCauses(*scenario) defect {
 	return defect{failure: "the error text lists the causes", wire: each(func(r *pb.RetryRequest) { r.Error, _, _ = strings.Cut(r.GetError(), "\n") })}
 }
 
-func retriesInvalidResult(s *scenario) defect {
-	return defect{failure: "can never be stored is dead-lettered", wire: retryInstead[*pb.DeadLetterRequest](s)}
+func dropsFollowUpsWithResult(*scenario) defect {
+	return defect{failure: "a dropped result keeps its follow-ups", wire: each(func(r *pb.CompleteRequest) {
+		if r.GetResultError() != "" {
+			r.FollowUps = nil
+		}
+	})}
 }
 
-func ignoresMisspelledField(*scenario) defect {
-	return defect{failure: "a misspelled field is not silently lost", wire: each(func(m *pb.Message) {
-		m.Payload = bytes.ReplaceAll(m.GetPayload(), []byte("giftNote"), []byte("unrelated"))
+func omitsInvalidFollowUp(*scenario) defect {
+	return defect{failure: "can never be stored dead-letters its message", wire: each(func(r *pb.CompleteRequest) { r.FollowUps = nil })}
+}
+
+func requiresEveryField(*scenario) defect {
+	return defect{failure: "an older payload lacks a new field", wire: each(func(m *pb.Message) {
+		if !bytes.Contains(m.GetPayload(), []byte(`"gift"`)) {
+			m.Payload = []byte("undecodable")
+		}
 	})}
 }
 
@@ -370,8 +415,28 @@ func limitsEachTask(*scenario) defect {
 	}}
 }
 
-func retriesUnknownTask(s *scenario) defect {
-	return defect{failure: "an unknown task is released", wire: retryInstead[*pb.ReleaseRequest](s)}
+func hidesUnknownTask(*scenario) defect {
+	return defect{failure: "says that the message is unhandled", wire: each(func(r *pb.ReleaseRequest) {
+		r.UnhandledError = ""
+		r.DelayMs = 5000
+	})}
+}
+
+func hasNoWildcard(*scenario) defect {
+	return defect{failure: "* handles the tasks that have no handler", command: func(c obj) {
+		if queues, ok := c["queues"].([]obj); ok {
+			queues[0]["tasks"] = []string{"email"}
+		}
+	}}
+}
+
+func sharesOneTimeout(*scenario) defect {
+	return defect{failure: "each task keeps its timeout", command: func(c obj) {
+		if queues, ok := c["queues"].([]obj); ok {
+			delete(queues[0], "task_timeouts_ms")
+			c["timeout_ms"] = leases(1).Milliseconds()
+		}
+	}}
 }
 
 func omitsReasonCode(*scenario) defect {

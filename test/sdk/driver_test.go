@@ -39,6 +39,7 @@ type output struct {
 	Error            *sdkError
 	Event, ID, Cause string
 	Name, Task       string
+	Context          string
 	TraceID          string `json:"trace_id"`
 	SpanID           string `json:"span_id"`
 	ParentID         string `json:"parent_id"`
@@ -66,6 +67,8 @@ type batch struct {
 const invalidLine = "invalid line"
 
 type result struct {
+	messageTimes
+
 	ID, Cause string
 	Reference string
 	IDs       []string
@@ -87,6 +90,8 @@ type result struct {
 	LastError         string `json:"last_error"`
 	Progress          string
 	ReplacedBy        string `json:"replaced_by"`
+	Attempt           int
+	Refused           bool
 
 	Key           string // of a batch
 	Batch         batch
@@ -98,6 +103,13 @@ type result struct {
 	Paused     bool
 	Names      []string
 	Times      []int64
+}
+
+// messageTimes holds milliseconds since the Unix epoch, or 0.
+type messageTimes struct {
+	Create float64 `json:"create_time_ms"`
+	Claim  float64 `json:"claim_time_ms"`
+	Finish float64 `json:"finish_time_ms"`
 }
 
 type difference struct{ Field, Declared, Stored string }
@@ -286,6 +298,13 @@ func (d *driver) fails(rule, op string, fields ...obj) *sdkError {
 	o := d.call(op, fields...)
 	d.s.NotNil(o.Error, rule)
 	return o.Error
+}
+
+// state returns a message's state without its times, which differ in every run.
+func (d *driver) state(target obj) result {
+	state := *d.ok("state", target)
+	state.messageTimes = messageTimes{}
+	return state
 }
 
 func workQueue(name string, concurrency int, options ...obj) obj {

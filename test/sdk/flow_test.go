@@ -25,7 +25,7 @@ func debounce(s *scenario) {
 	first := d.ok("enqueue", withData(1, debounced())).ID
 	time.Sleep(10 * time.Millisecond) // gives the messages different creation times
 	second := d.ok("enqueue", withData(2, debounced())).ID
-	s.Equal(&result{ID: first, State: "CANCELLED", Finished: true, ReplacedBy: second}, d.ok("state", obj{"id": first}),
+	s.Equal(result{ID: first, State: "CANCELLED", Finished: true, ReplacedBy: second}, d.state(obj{"id": first}),
 		"DB1: a replaced message names its replacement")
 	e := d.fails("a replaced message has no result", "wait", obj{"id": first, "timeout_ms": hangTimeout.Milliseconds()})
 	s.Equal(second, e.ReplacedBy, e.Message)

@@ -97,3 +97,50 @@ func workerFailure(s *scenario) {
 	s.Empty(d.events("started", id), "K7: a permanent error stops every queue")
 	s.Len(d.events("failed", ""), 1, "the failure callback is called once")
 }
+
+func stuckWorker(s *scenario) {
+	firstGate, openFirst := s.gate()
+	never, _ := s.gate()
+	stopTimeout := leases(1) / 2
+	d := s.connect()
+	s.Nil(d.work(2, obj{"background": true, "timeout_ms": leases(1).Milliseconds(), "stop_timeout_ms": stopTimeout.Milliseconds()}).response().Error)
+	first := s.enqueue(firstGate)
+	s.timesOut(first)
+	time.Sleep(stopTimeout + quietPeriod)
+	s.True(d.ok("status").Healthy, "K16: a worker with a free slot is healthy")
+
+	second := s.enqueue(never)
+	s.timesOut(second)
+	s.Equal(2, d.awaitStatus("stuck").Running)
+	d.awaitLog("stuck", first, second)
+	openFirst()
+	d.awaitStatus("running")
+	s.completes("K16: a worker recovers when a handler returns", s.enqueue())
+	s.Empty(d.events("failed", ""), "a stuck worker has not failed")
+}
+
+// stuckForeground has a handler that ignores the cancellation of its message, not a timeout.
+func stuckForeground(s *scenario) {
+	gate, open := s.gate()
+	id := s.enqueue(awaitCancel, gate)
+	stopTimeout := leases(1) / 2
+	d := s.connect().work(1, obj{"stop_timeout_ms": stopTimeout.Milliseconds()})
+	d.await("started", id)
+	s.cancel(id)
+	d.awaitLog("stuck", id)
+	time.Sleep(stopTimeout + quietPeriod)
+	open()
+	s.completes("K16: a library does not end its process", s.enqueue())
+}
+
+// freshContext runs the jobs one after another, so that they can share a thread.
+func freshContext(s *scenario) {
+	setUser := step("set_context", obj{"value": "ada"})
+	ids := []string{s.enqueue(setUser), s.enqueue(setUser, throw)}
+	ids = append(ids, s.enqueueMany(4, setUser)...)
+	d := s.connect().work(1)
+	for _, id := range ids {
+		s.Empty(d.await("started", id).Context, "K18: each job starts with a fresh context")
+	}
+	s.completes("the step sets a context", ids[0])
+}

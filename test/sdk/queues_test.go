@@ -4,15 +4,15 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
-
-const taskAttribute = "queuebox-task"
 
 // everySetting differs from the server's defaults. A zero is a value, not an absent setting.
 func everySetting() obj {
@@ -79,67 +79,65 @@ func workerDeclares(s *scenario) {
 	s.Equal("INVALID_ARGUMENT", e.Code, e.Message)
 }
 
-func namedTasks(s *scenario) {
-	gate, open := s.gate()
+func producerDeclares(s *scenario) {
+	s.requireProducerDeclares(s.connect(), "enqueue")
+	invalid := s.on("invalid")
 	d := s.connect()
-	enqueue := func(task string, steps ...obj) string {
-		return d.ok("enqueue", withData(steps, obj{"task": task, "attributes": obj{"city": "Oslo"}})).ID
-	}
-	next := s.on("next")
-	email, invoice := enqueue("email", gate, followUp(next.queue, obj{"data": 1, "task": "audit"})), enqueue("invoice", gate)
-	batched := d.ok("enqueue_batch", obj{"messages": []obj{{"data": []obj{}, "task": "email"}}}).Results[0].ID
-	unknown, plain := enqueue("unknown", gate), s.enqueue()
-	s.Equal(map[string]string{taskAttribute: "email", "city": "Oslo"}, s.message(email).GetAttributes(), "a task's name is an attribute")
+	d.ok("enqueue", withData(1), obj{"queue": invalid.queue, "settings": obj{"multiplier": 100}})
+	d.awaitLog(invalid.queue)
+	s.Len(invalid.messages(), 1, "a refused declaration does not fail the enqueue")
 
-	d.work(0, obj{"queues": []obj{workQueue(s.queue, 2, obj{"tasks": []string{"email", "invoice"}})}})
-	d.await("started", email, invoice)
-	time.Sleep(quietPeriod)
-	claimed := len(s.deliveries())
-	s.Equal(2, claimed, "tasks share their queue's concurrency limit")
-	open()
-	for id, task := range map[string]string{email: "email", invoice: "invoice", batched: "email", unknown: "", plain: ""} {
-		s.Equal(task, d.await("started", id).Task, "a message goes to its task's handler, or else to the plain one")
-		s.completes("a task completes", id)
-	}
-	s.Len(next.messages(), 1)
-	s.Equal("audit", next.message(next.messages()[0].GetMessageId()).GetAttributes()[taskAttribute], "a follow-up can be a task")
-
-	s.connect().fails("a task has one handler", "work", obj{"queues": []obj{workQueue(s.queue, 1, obj{"tasks": []string{"email", "email"}})}})
+	// The producer's next release changes a setting.
+	changed := s.on("new").queue
+	s.connect().ok("enqueue", withData(1), obj{"queue": changed, "settings": obj{"max_attempts": 3}})
+	s.until("the changed setting to apply", func() bool {
+		out, err := s.api.Admin.GetQueue(s.t.Context(), &pb.GetQueueRequest{Queue: changed})
+		s.must(out, err)
+		return out.GetQueue().GetMaxAttempts() == 3
+	})
 }
 
-// unknownTask sends a new task to an old worker, as during a rolling deployment.
-func unknownTask(s *scenario) {
-	work := func(tasks ...string) *driver {
-		return s.connect().work(0, obj{"queues": []obj{workQueue(s.queue, 1, obj{"tasks": tasks, "tasks_only": true})}})
+// requireProducerDeclares enqueues through a queue with settings. The first declaration hangs until
+// the enqueue has returned, and then fails.
+func (s *scenario) requireProducerDeclares(d *driver, op string, fields ...obj) {
+	fresh := s.on("new")
+	enqueued := make(chan struct{})
+	var held, abandoned atomic.Bool
+	s.proxy.intercept(func(f frame) error {
+		if !has[*pb.DeclareQueueRequest](f) || held.Swap(true) {
+			return nil
+		}
+		select {
+		case <-enqueued:
+		case <-f.ctx.Done():
+			abandoned.Store(true)
+		}
+		return errUnavailable
+	})
+	d.ok(op, merge(withData(1), fields...), obj{"queue": fresh.queue, "settings": everySetting()})
+	s.False(abandoned.Load(), "K19: an enqueue does not wait for its declaration")
+	close(enqueued)
+	s.until("the declaration to be repeated", func() bool { return slices.ContainsFunc(s.proxy.frames(), has[*pb.DeclareQueueResponse]) })
+	fresh.requireEverySetting("every setting is declared")
+	for _, r := range find[*pb.DeclareQueueRequest](s.proxy.frames()...) {
+		s.True(r.GetDeferToWorkers(), "a producer does not replace a worker's declaration")
 	}
-	enqueue := func(task, payload string) string {
-		out, err := s.api.Enqueue(s.t.Context(), &pb.EnqueueRequest{
-			Queue: s.queue, Payload: []byte(payload), ContentType: "application/json", Attributes: map[string]string{taskAttribute: task},
-		})
-		require.NoError(s.t, err)
-		return out.GetMessageId()
-	}
-	id, undecodable := enqueue("refund", "[]"), enqueue("other", "not JSON")
-	old := work("email")
-	for _, id := range []string{id, undecodable} {
-		s.until("a settlement", func() bool { return s.firstToken(id) != "" && len(s.sent(id)) > 0 })
-		s.Equal("Release", s.sent(id)[0], "an unknown task is released")
-	}
-	s.InDelta(7500, find[*pb.ReleaseRequest](s.proxy.frames()...)[0].GetDelayMs(), 2500, "an unknown task is postponed by 5 to 10 s")
-	old.awaitLog("refund")
-	s.completes("known tasks continue", enqueue("email", "[]"))
-	old.terminate()
-	old.awaitExit()
-	s.Empty(old.events("started", id))
-
-	work("email", "refund").await("finished", id)
-	s.EqualValues(1, s.ends("a newer worker completes the task", "COMPLETED", id).GetAttempt(), "an unknown task spends no attempt")
 }
+
+// milliseconds converts a time as a driver does. An unset time is 0.
+func milliseconds(t *timestamppb.Timestamp) int64 { return t.AsTime().UnixMilli() }
 
 func messageState(s *scenario) {
 	ctx, d := s.t.Context(), s.connect()
 	id := d.ok("enqueue", withData(1, obj{"key": "order-1"})).ID
-	requireState := func(want result, target obj) { s.Equal(&want, d.ok("state", target), "the state is reported") }
+	requireState := func(want result, target obj) {
+		s.Equal(want, d.state(target), "the state is reported")
+		times := d.ok("state", target).messageTimes
+		m := s.message(want.ID)
+		s.InDelta(milliseconds(m.GetCreateTime()), times.Create, 1, "the state has the time of the enqueue")
+		s.InDelta(milliseconds(m.GetClaimTime()), times.Claim, 1, "the state has the time of the claim")
+		s.InDelta(milliseconds(m.GetFinishTime()), times.Finish, 1, "the state has the time of the outcome")
+	}
 	claim := func() string {
 		out, err := s.api.Claim(ctx, &pb.ClaimRequest{Queue: s.queue, MaxMessages: 1, LeaseMs: time.Hour.Milliseconds()})
 		s.must(out, err)
@@ -147,13 +145,17 @@ func messageState(s *scenario) {
 	}
 	requireState(result{ID: id, State: "PENDING"}, obj{"key": "order-1"})
 	token := claim()
-	requireState(result{ID: id, State: "PROCESSING"}, obj{"id": id})
+	requireState(result{ID: id, State: "PROCESSING", Attempt: 1}, obj{"id": id})
 	s.must(s.api.Complete(ctx, &pb.CompleteRequest{Queue: s.queue, MessageId: id, ClaimToken: token, Result: []byte(`["done"]`)}))
-	requireState(result{ID: id, State: "COMPLETED", Finished: true, Result: []any{"done"}}, obj{"id": id})
+	requireState(result{ID: id, State: "COMPLETED", Attempt: 1, Finished: true, Result: []any{"done"}}, obj{"id": id})
 
 	id = s.enqueue()
 	s.must(s.api.DeadLetter(ctx, &pb.DeadLetterRequest{Queue: s.queue, MessageId: id, ClaimToken: claim(), ReasonCode: "no_user", Error: "unknown user"}))
-	requireState(result{ID: id, State: "DEAD", Finished: true, DeadReason: "REJECTED", ReasonCode: "no_user", LastError: "unknown user"}, obj{"id": id})
+	requireState(result{ID: id, State: "DEAD", Attempt: 1, Finished: true, DeadReason: "REJECTED", ReasonCode: "no_user", LastError: "unknown user"}, obj{"id": id})
+
+	id = s.enqueue()
+	s.must(s.api.Retry(ctx, &pb.RetryRequest{Queue: s.queue, MessageId: id, ClaimToken: claim(), Error: "no route"}))
+	requireState(result{ID: id, State: "PENDING", Attempt: 1, LastError: "no route"}, obj{"id": id})
 
 	s.Equal("MESSAGE_NOT_FOUND", d.fails("a missing message is an error", "state", obj{"key": "order-2"}).Reason)
 	for _, r := range find[*pb.WaitMessageRequest](s.proxy.frames()...) {

@@ -4,13 +4,16 @@ import (
 	"cmp"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
 // onPostgres and onMySQL choose the engine of a transaction scenario.
@@ -90,6 +93,62 @@ func transactionWithoutServer(s *scenario) {
 	s.Equal("shipped", result, "the reference identifies the message")
 	s.Len(created.messages(), 1, "E12: only a committed message is enqueued")
 	s.Len(s.deliveries(), 1, "the message is delivered once")
+}
+
+func enqueueOutsideTransaction(s *scenario) {
+	s.proxy.intercept(func(frame) error { return errUnavailable })
+	d, _ := s.connectDatabase()
+	reference := d.ok("enqueue_tx", withData(1), s.transaction("unused", false), obj{"autocommit": true}).Reference
+	_, err := s.api.WaitMessage(s.t.Context(), &pb.WaitMessageRequest{
+		Queue:          s.queue,
+		IdempotencyKey: reference,
+	})
+	s.NoError(err, "K14: an enqueue outside a transaction has committed when it returns")
+	s.Empty(s.proxy.frames(), "an enqueue through SQL makes no call")
+}
+
+// transactionRoundTrips counts executed statements, because a database driver may spend a round trip
+// of its own on preparing one.
+func transactionRoundTrips(s *scenario) {
+	database := *s.database
+	var wire *proxy.Proxy
+	wire, database.URL = proxy.ForURL(s.t, database.URL)
+	s.database = &database
+	d, _ := s.connectDatabase()
+	var mu sync.Mutex
+	var statements []string
+	wire.CutAt(proxy.BeforeRequest, func(statement proxy.Statement) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		statements = append(statements, statement.SQL)
+		return false
+	})
+	transaction := s.transaction("committed", true)
+	d.ok("enqueue_tx", withData(1), transaction)
+	wire.Disarm()
+
+	first := slices.IndexFunc(statements, func(sql string) bool { return strings.Contains(sql, s.queue) })
+	commit := slices.IndexFunc(statements, func(sql string) bool { return strings.HasPrefix(strings.ToUpper(sql), "COMMIT") })
+	s.Truef(0 <= first && first < commit, "the transaction passes through the proxy: %q", statements)
+	sent := slices.DeleteFunc(statements[first:commit], func(sql string) bool { return sql == transaction["sql"] })
+	s.Len(sent, 1, "K14: an enqueue sends one statement")
+}
+
+func transactionDeclares(s *scenario) {
+	d, _ := s.connectDatabase()
+	s.requireProducerDeclares(d, "enqueue_tx", s.transaction("committed", true))
+}
+
+func transactionRefused(s *scenario) {
+	d, _ := s.connectDatabase()
+	tooLarge := withData(strings.Repeat("x", 1<<20))
+	target := obj{"key": d.ok("enqueue_tx", tooLarge, s.transaction("committed", true)).Reference}
+	got := d.state(target)
+	s.Contains(got.LastError, "payload", "the state has the server's reason")
+	want := result{State: "DEAD", Finished: true, Refused: true, ReasonCode: "refused", LastError: got.LastError}
+	s.Equal(want, got, "a refused row is reported")
+	e := d.fails("a refused row has no result", "wait", target, obj{"timeout_ms": time.Hour.Milliseconds()})
+	s.Contains(e.Message, got.LastError, "the error has the server's reason")
 }
 
 func transactionComplete(s *scenario) {
