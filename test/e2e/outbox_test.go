@@ -125,9 +125,23 @@ func TestE15RefusedMessageIsKeptAndDoesNotBlockItsKey(t *testing.T) {
 
 		// The refusal outlasts the replica. The operator raises the limit and retries the message.
 		c := db.Start(t).Client(t)
+		wait := &queueboxv1.WaitMessageRequest{Queue: "q", IdempotencyKey: reference, WaitMs: 20_000}
+		refused, err := c.WaitMessage(callContext(t), wait)
+		require.NoError(t, err)
+		require.True(t, refused.GetRefused())
+		require.True(t, refused.GetFinished())
+		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_DEAD, refused.GetState())
+		require.Equal(t, "refused", refused.GetReasonCode())
+		require.Contains(t, refused.GetLastError(), "--max-payload-bytes")
+		require.Empty(t, refused.GetMessageId())
+		require.NotNil(t, refused.GetCreateTime())
+
 		retried, err := c.Admin.RetryRefusedMessages(callContext(t), &queueboxv1.RetryRefusedMessagesRequest{Queue: "q", IdempotencyKey: reference})
 		require.NoError(t, err)
 		require.EqualValues(t, 1, retried.GetMessageCount())
 		require.Equal(t, large, string(completeNext(t, c).GetPayload()))
+		completed, err := c.WaitMessage(callContext(t), wait)
+		require.NoError(t, err)
+		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, completed.GetState())
 	})
 }

@@ -17,7 +17,25 @@ func TestM3WaitAcrossReplicas(t *testing.T) {
 		producer, ctx := server.Client(t), callContext(t)
 		sent, err := producer.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "key"})
 		require.NoError(t, err)
+		state := &queueboxv1.WaitMessageRequest{Queue: "q", MessageId: sent.GetMessageId()}
+		fresh, err := producer.WaitMessage(ctx, state)
+		require.NoError(t, err)
+		require.NotNil(t, fresh.GetCreateTime())
+		require.Nil(t, fresh.GetClaimTime())
+
 		m := claimSoon(t, worker, "q", time.Hour)
+		_, err = worker.Retry(ctx, &queueboxv1.RetryRequest{
+			Queue: "q", MessageId: sent.GetMessageId(), ClaimToken: m.GetClaimToken(), Error: "no stock", DelayMs: new(int64(0)),
+		})
+		require.NoError(t, err)
+		failed, err := producer.WaitMessage(ctx, state)
+		require.NoError(t, err)
+		require.EqualValues(t, 1, failed.GetAttempt())
+		require.Equal(t, "no stock", failed.GetLastError())
+		require.NotNil(t, failed.GetClaimTime())
+		require.Nil(t, failed.GetFinishTime())
+
+		m = claimSoon(t, worker, "q", time.Hour)
 		output, code := Run(t, nil, "--server", server.Addr, "messages", "wait", "q", sent.GetMessageId(), "--for=0")
 		require.Equal(t, 5, code, output)
 
@@ -48,5 +66,9 @@ func TestM3WaitAcrossReplicas(t *testing.T) {
 		require.True(t, got.GetFinished())
 		require.Equal(t, sent.GetMessageId(), got.GetMessageId())
 		require.Equal(t, "42", string(got.GetResult()))
+		require.EqualValues(t, 2, got.GetAttempt())
+		require.Equal(t, fresh.GetCreateTime().AsTime(), got.GetCreateTime().AsTime())
+		require.NotNil(t, got.GetClaimTime())
+		require.NotNil(t, got.GetFinishTime())
 	})
 }

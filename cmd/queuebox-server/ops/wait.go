@@ -47,6 +47,9 @@ func (c *messagesWaitCmd) Run(e *Env) error {
 		if err := s.printOutcome(resp); err != nil {
 			return err
 		}
+		if resp.GetRefused() {
+			return ExitError{errors.New(`the server refused the message; see "queuebox-server refused list"`), exitDead}
+		}
 		switch resp.GetState() {
 		case queueboxv1.MessageState_MESSAGE_STATE_COMPLETED:
 			return nil

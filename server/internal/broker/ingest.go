@@ -7,7 +7,6 @@ import (
 
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/internal/access"
-	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -90,8 +89,8 @@ const referenceTimeout = 2 * time.Second
 
 // ingestReference ingests the committed row with the given idempotency key, if there is one, so
 // that the reference from a transactional enqueue works as soon as the transaction has committed.
-// If the row was refused, the error gives the reason.
-func (b *Broker) ingestReference(ctx context.Context, queue, key string) error {
+// It returns a refused row with that key, if there is one.
+func (b *Broker) ingestReference(ctx context.Context, queue, key string) (refused *storage.Incoming, err error) {
 	f := storage.IncomingFilter{Queue: queue, IdempotencyKey: key, Limit: 1}
 	rows, err := b.db.ListIncoming(ctx, f)
 	if err == nil && len(rows) > 0 {
@@ -102,13 +101,14 @@ func (b *Broker) ingestReference(ctx context.Context, queue, key string) error {
 		err = b.ingestAll(ctx, wanted, referenceTimeout)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
 	f.Refused = true
-	if rows, err = b.db.ListIncoming(ctx, f); err == nil && len(rows) > 0 {
-		return api.Errorf(api.ReasonMessageNotFound, "the message was committed but refused: %s; then run queuebox-server refused retry QUEUE --idempotency-key KEY", rows[0].Refusal)
+	rows, err = b.db.ListIncoming(ctx, f)
+	if err == nil && len(rows) > 0 {
+		refused = &rows[0]
 	}
-	return err
+	return refused, err
 }
 
 // afterClientSettlements records the settlements of client transactions, and stops tracking their

@@ -10,11 +10,23 @@ import (
 )
 
 // Resolve resolves a message id or an idempotency key to a storage reference (M1). It first
-// ingests a message that a client transaction has just committed under that key.
+// ingests a message that a client transaction has just committed under that key. If that message
+// was refused, the error gives the reason.
 func (b *Broker) Resolve(ctx context.Context, c access.Caller, t api.Target) (storage.Ref, error) {
+	ref, refused, err := b.locate(ctx, c, t)
+	if refused != nil {
+		return ref, api.Errorf(api.ReasonMessageNotFound,
+			"the message was committed but refused: %s; then run queuebox-server refused retry QUEUE --idempotency-key KEY", refused.Refusal)
+	}
+	return ref, err
+}
+
+// locate is like Resolve, but returns a refused row instead of an error.
+func (b *Broker) locate(ctx context.Context, c access.Caller, t api.Target) (ref storage.Ref, refused *storage.Incoming, err error) {
 	r := b.catalog.For(c)
 	if t.IdempotencyKey == "" {
-		return r.Message(ctx, t.Queue, t.MessageID)
+		ref, err = r.Message(ctx, t.Queue, t.MessageID)
+		return ref, nil, err
 	}
 	var v api.Validator
 	v.Queue("queue", t.Queue)
@@ -23,7 +35,7 @@ func (b *Broker) Resolve(ctx context.Context, c access.Caller, t api.Target) (st
 		v.Invalid("idempotency_key", "cannot be combined with message_id; set only one")
 	}
 	if err := v.Err(); err != nil {
-		return storage.Ref{}, err
+		return storage.Ref{}, nil, err
 	}
 	call, cancel := b.db.Statement(ctx)
 	defer cancel()
@@ -34,18 +46,22 @@ func (b *Broker) Resolve(ctx context.Context, c access.Caller, t api.Target) (st
 	for searches := 0; ; searches++ {
 		q, found, err := r.Refresh(ctx, t.Queue)
 		if err != nil {
-			return storage.Ref{}, err
+			return storage.Ref{}, nil, err
 		}
 		if found {
 			if ref, err := b.db.FindByKey(call, q.ID, t.IdempotencyKey); !errors.Is(err, storage.ErrMessageNotFound) {
-				return ref, err
+				return ref, nil, err
 			}
 		}
-		if searches == maxSearches {
-			return storage.Ref{}, api.MessageNotFound()
+		// A refusal counts only after that lookup, because the key may have been committed again.
+		if refused != nil {
+			return storage.Ref{}, refused, nil
 		}
-		if err := b.ingestReference(call, t.Queue, t.IdempotencyKey); err != nil {
-			return storage.Ref{}, err
+		if searches == maxSearches {
+			return storage.Ref{}, nil, api.MessageNotFound()
+		}
+		if refused, err = b.ingestReference(call, t.Queue, t.IdempotencyKey); err != nil {
+			return storage.Ref{}, nil, err
 		}
 	}
 }

@@ -12,17 +12,28 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
+// reasonRefused is the reason code of a [WaitResult] for a refused row.
+const reasonRefused = "refused"
+
 // WaitResult is the outcome of a message. It omits the message's payload, because a caller with
 // only the producer role may not read payloads.
 type WaitResult struct {
+	// Ref is zero if Refused is set.
 	Ref storage.Ref
 	// State may be up to Config.PollInterval old if the message is unfinished.
 	State storage.State
+	// Refused reports that the server refused the row that a client transaction committed (E15).
+	// State is then dead, because only an operator can make either kind of message run.
+	Refused bool
 	// Result is set only for a completed message.
 	Result []byte
-	// DeadReason, ReasonCode and LastError are set only for a dead message.
-	DeadReason            storage.DeadReason
+	// DeadReason is set only for a dead message that was not refused.
+	DeadReason storage.DeadReason
+	// ReasonCode and LastError describe the most recent failure, in any state.
 	ReasonCode, LastError string
+	Attempt               int32
+	// A time is zero until its event has happened.
+	CreateTime, ClaimTime, FinishTime time.Time
 	// ReplacedBy is set for a message that an enqueue with ReplacePending cancelled.
 	ReplacedBy storage.Ref
 	// Progress is the latest text that a worker reported.
@@ -79,20 +90,30 @@ func (b *Broker) WaitMessage(ctx context.Context, c access.Caller, t api.Target,
 	}
 	// Reading a result is routine for a producer, so only an admin's request is audited.
 	err = b.db.Clock.Fill(ctx, &res.Now)
-	if c.Principal != nil && c.Principal.Allows(auth.Admin, t.Queue) {
+	if !res.Refused && c.Principal != nil && c.Principal.Allows(auth.Admin, t.Queue) {
 		b.access.AuditRead(ctx, c, t.Queue, len(res.Result) > 0, err, "message_id", wireid.Message(res.Ref))
 	}
 	return res, err
 }
 
 // awaitFinish blocks until the message is finished or the wait has elapsed. It reads the message
-// at the start, after each wake-up from the waitTable, and at the end if a worker is processing it.
+// at the start, after each wake-up from the waitTable, and at the end unless the message was
+// pending both at the last read and at the last poll.
 func (b *Broker) awaitFinish(ctx context.Context, c access.Caller, t api.Target, wait time.Duration) (WaitResult, error) {
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
-	ref, err := b.Resolve(ctx, c, t)
+	ref, refused, err := b.locate(ctx, c, t)
 	if err != nil {
 		return WaitResult{}, err
+	}
+	if refused != nil {
+		return WaitResult{
+			State:      storage.StateDead,
+			Refused:    true,
+			ReasonCode: reasonRefused,
+			LastError:  refused.Refusal,
+			CreateTime: refused.CreateTime,
+		}, nil
 	}
 	// Register for wake-ups before first reading the message, so that a settlement after that read
 	// is not missed.
@@ -110,10 +131,10 @@ func (b *Broker) awaitFinish(ctx context.Context, c access.Caller, t api.Target,
 				return res, err
 			}
 		case <-timeout.C:
-			if res.State = storage.State(w.state.Load()); res.State != storage.StateProcessing {
+			if res.State != storage.StateProcessing && res.State == storage.State(w.state.Load()) {
 				return res, nil
 			}
-			wait = 0 // read the worker's latest progress
+			wait = 0 // read the worker's latest progress, or the error with which its attempt ended
 		case <-b.draining:
 			return res, api.Errorf(api.ReasonDraining, "the server is shutting down; reconnect and wait again")
 		case <-ctx.Done():
@@ -135,14 +156,23 @@ func (b *Broker) readOutcome(ctx context.Context, c access.Caller, queue string,
 	call, cancel := b.db.Statement(ctx)
 	defer cancel()
 	m, err := b.db.GetMessage(call, ref, false)
-	res := WaitResult{Ref: ref, State: m.State, ReplacedBy: m.Flow.ReplacedBy, Progress: m.Progress}
+	res := WaitResult{
+		Ref:        ref,
+		State:      m.State,
+		ReasonCode: m.ReasonCode,
+		LastError:  m.LastError,
+		Attempt:    m.Attempt,
+		CreateTime: m.CreateTime,
+		ClaimTime:  m.ClaimTime,
+		FinishTime: m.FinishTime,
+		ReplacedBy: m.Flow.ReplacedBy,
+		Progress:   m.Progress,
+	}
 	switch m.State {
 	case storage.StateCompleted:
 		res.Result = m.Result
 	case storage.StateDead:
 		res.DeadReason = m.DeadReason
-		res.ReasonCode = m.ReasonCode
-		res.LastError = m.LastError
 	default:
 	}
 	return res, err

@@ -36,8 +36,8 @@ func startWait(ctx context.Context, h *replicatest.Replica, c access.Caller, t a
 	reply := make(chan waitReply, 1)
 	go func() {
 		res, err := h.WaitMessage(ctx, c, t, time.Hour)
-		res.Ref, res.Now = storage.Ref{}, time.Time{}
-		reply <- waitReply{res, err}
+		outcome := broker.WaitResult{State: res.State, Result: res.Result, DeadReason: res.DeadReason}
+		reply <- waitReply{outcome, err}
 	}()
 	synctest.Wait()
 	return reply
@@ -152,6 +152,51 @@ func TestM3WaitEnds(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestM3WaitReportsAnAttemptThatFailedOnAnotherReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := replicatest.New(t)
+		h.Add(1)
+		m := h.Take()
+		reply := make(chan waitReply, 1)
+		go func() {
+			res, err := h.WaitMessage(t.Context(), access.Caller{}, targetOf(m.Message.Ref), 5*time.Second)
+			reply <- waitReply{res, err}
+		}()
+		synctest.Wait()
+		item := storage.Settlement{Ref: m.Message.Ref, Token: m.Token, Action: storage.ActionRetry, Error: "no stock"}
+		_, err := h.Store.Settle(t.Context(), storage.SettleParams{Items: []storage.Settlement{item}})
+		require.NoError(t, err)
+
+		got := <-reply
+		require.NoError(t, got.err)
+		require.Equal(t, storage.StatePending, got.State)
+		require.Equal(t, "no stock", got.LastError)
+	})
+}
+
+func TestM3RefusedRowYieldsToALaterMessageWithItsKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := replicatest.New(t)
+		h.Fill("q", 0)
+		h.Refuse("q", 1)
+		target := api.Target{Queue: "q", IdempotencyKey: "k1"}
+		res, err := h.WaitMessage(t.Context(), access.Caller{}, target, 0)
+		require.NoError(t, err)
+		require.True(t, res.Refused)
+		_, err = h.Resolve(t.Context(), access.Caller{}, target)
+		require.Contains(t, replicatest.RequireReason(t, err, api.ReasonMessageNotFound).Message, res.LastError)
+
+		stranger := &auth.Principal{Name: "p", Grants: []auth.Grant{{Role: auth.Producer, Pattern: "other"}}}
+		_, err = h.WaitMessage(t.Context(), access.Caller{Principal: stranger}, target, 0)
+		_ = replicatest.RequireReason(t, err, api.ReasonPermissionDenied)
+
+		h.Commit("q", 1)
+		res, err = h.WaitMessage(t.Context(), access.Caller{}, target, 0)
+		require.NoError(t, err)
+		require.Equal(t, storage.StatePending, res.State)
+	})
 }
 
 func TestM3WaitersShareOnePoll(t *testing.T) {

@@ -70,9 +70,21 @@ func (s *producerService) WaitMessage(ctx context.Context, req *queueboxv1.WaitM
 		return nil, err
 	}
 	return &queueboxv1.WaitMessageResponse{
-		MessageId: wireid.Message(res.Ref), Finished: res.Finished(), State: toState(res.State), Result: res.Result,
-		DeadReason: queueboxv1.DeadReason(res.DeadReason), ReasonCode: res.ReasonCode, LastError: res.LastError, ServerTime: toTime(res.Now),
-		ReplacedBy: toOptionalID(res.ReplacedBy), Progress: res.Progress,
+		MessageId:  toOptionalID(res.Ref),
+		Finished:   res.Finished(),
+		State:      toState(res.State),
+		Result:     res.Result,
+		DeadReason: queueboxv1.DeadReason(res.DeadReason),
+		ReasonCode: res.ReasonCode,
+		LastError:  res.LastError,
+		ServerTime: toTime(res.Now),
+		ReplacedBy: toOptionalID(res.ReplacedBy),
+		Progress:   res.Progress,
+		Attempt:    res.Attempt,
+		CreateTime: toTime(res.CreateTime),
+		ClaimTime:  toTime(res.ClaimTime),
+		FinishTime: toTime(res.FinishTime),
+		Refused:    res.Refused,
 	}, nil
 }
 
