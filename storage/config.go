@@ -20,7 +20,8 @@ type Config struct {
 	MaxConns int
 	// AllowUnsafeDurability accepts database settings that can lose acknowledged writes.
 	AllowUnsafeDurability bool
-	// Migrate makes Open apply pending migrations first. SQLite always applies them.
+	// Migrate makes Open apply pending migrations first. SQLite always applies them, except that
+	// it needs Migrate to add the schema to another program's file.
 	Migrate bool
 	// OnRestore, if not nil, receives the name of each object that a migration recreates or repairs,
 	// such as "index message_ready".

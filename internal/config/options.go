@@ -45,7 +45,7 @@ type ConnectionOptions struct {
 	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" help:"PostgreSQL URL on which the server listens for notifications from other replicas. Set it to a direct connection if --storage points to a connection pooler. Defaults to --storage."`
 	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --listen-url from a file."`
 	MaxConns      int    `default:"0" placeholder:"N" group:"Storage" help:"Maximum size of each replica's database connection pool. 0 selects the default: 10 for PostgreSQL, MySQL, MariaDB and SQL Server, and 100 for each MongoDB server."`
-	AutoMigrate   bool   `negatable:"" group:"Storage" help:"Migrate the schema at startup instead of requiring 'queuebox-server migrate'. SQLite always migrates automatically."`
+	AutoMigrate   bool   `negatable:"" group:"Storage" help:"Migrate the schema at startup instead of requiring 'queuebox-server migrate'. SQLite needs neither, except to add QueueBox to another program's file."`
 }
 
 // ListenOptions configures the server's listeners.

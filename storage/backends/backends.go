@@ -302,6 +302,7 @@ func sqliteConfig(c storage.Config) (sqlite.Config, error) {
 	}
 	return sqlite.Config{
 		Path:                  path,
+		Share:                 c.Migrate,
 		Synchronous:           query.Get("synchronous"),
 		AllowUnsafeDurability: c.AllowUnsafeDurability,
 		OnRestore:             c.OnRestore,

@@ -7,6 +7,11 @@ SELECT type || ' ' || name FROM sqlite_schema
 UNION ALL
 SELECT 'primary key of ' || name FROM sqlite_schema WHERE type = 'table'
 
+-- name: objects
+-- Lists the objects in the file, except SQLite's own. Like SQLite's comparison of names, lower
+-- folds only ASCII letters.
+SELECT type, name, lower(name) FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*' ORDER BY name
+
 -- name: columns
 -- Lists the columns of the ordinary tables in the file (D7).
 SELECT 'column ' || t.name || '.' || c.name

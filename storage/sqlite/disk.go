@@ -281,7 +281,7 @@ func (s *Store) shrink(ctx context.Context) error {
 }
 
 // diagnoseDisk reports whether the database's volume has room for new messages.
-func diagnoseDisk(ctx context.Context, db *sql.DB, c Config) ([]storage.Finding, error) {
+func diagnoseDisk(ctx context.Context, db *sql.DB, c Config, file contents) ([]storage.Finding, error) {
 	u := usage{volume: c.volume()}
 	if err := db.QueryRowContext(ctx, usageQuery).Scan(u.fields()...); err != nil {
 		return nil, classify(err)
@@ -294,7 +294,8 @@ func diagnoseDisk(ctx context.Context, db *sql.DB, c Config) ([]storage.Finding,
 	case spare < u.workspace():
 		found = append(found, doctor.Warning(fmt.Sprintf("%s; the server will refuse new messages after about %d MiB more is used", problem, spare/mib), diskRemedy))
 	}
-	if !u.shrinkable {
+	// The setting of a shared file is the application's choice, and VACUUM could change its rowids.
+	if !u.shrinkable && file.others == 0 {
 		f := doctor.Warning("auto_vacuum is not INCREMENTAL, so QueueBox cannot shrink the file", "stop the server and rebuild the file")
 		f.SQL = "PRAGMA auto_vacuum = INCREMENTAL; VACUUM;"
 		found = append(found, f)

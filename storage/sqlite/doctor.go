@@ -34,6 +34,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		Query: sqlrows.Query(db, classify), Schema: expected, UnixTime: "unixepoch()", Age: "(unixepoch() - %s / 1000000)",
 		Seconds: "(%s_us / 1000000)",
 	}
+	var file contents
 	return doctor.Run(ctx, []doctor.Check{
 		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
 			if _, err := os.Stat(c.Path); errors.Is(err, os.ErrNotExist) {
@@ -45,12 +46,21 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		}},
 		{Name: doctor.Durability, Run: c.checkSynchronous},
 		{Name: doctor.Writability, Run: func(ctx context.Context) ([]storage.Finding, error) { return checkWritable(ctx, db) }},
-		{Name: "schema", Run: d.CheckSchema},
+		{Name: "schema", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
+			file, err = readContents(ctx, d.Query, expected)
+			if err != nil {
+				return nil, err
+			}
+			if problem, remedy := file.obstacle(false); problem != "" {
+				return []storage.Finding{doctor.Fault(problem, remedy)}, nil
+			}
+			return d.CheckSchema(ctx)
+		}},
 		{Name: "counters", Run: d.CheckCounters},
 		{Name: "clock", Run: d.CheckClock},
 		{Name: "snapshots", Run: c.checkLogSize},
 		{Name: "maintenance", Run: d.CheckMaintenance},
-		{Name: "disk", Run: func(ctx context.Context) ([]storage.Finding, error) { return diagnoseDisk(ctx, db, c) }},
+		{Name: "disk", Run: func(ctx context.Context) ([]storage.Finding, error) { return diagnoseDisk(ctx, db, c, file) }},
 	}), nil
 }
 

@@ -52,18 +52,22 @@ type MigrateResult struct {
 	To   int64
 }
 
-// Migrate creates the file if needed, with mode 0600, and applies pending migrations. It returns
-// [storage.ErrSchema] if the schema is too new for this build or the file is not a QueueBox
-// database.
+// Migrate creates the file if needed, with mode 0600, and applies pending migrations. The file may
+// hold another program's tables. Of that program's settings, Migrate changes only the journal mode,
+// to WAL.
+//
+// It returns [storage.ErrSchema], and changes nothing, if the schema is too new for this build, the
+// file is not a SQLite database, or the other program uses a name that QueueBox needs.
 func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return MigrateResult{}, err
 	}
-	// The connection below switches the file to WAL mode, so refuse an unusable file before that.
-	if _, err := MigrationSQL(ctx, cfg); errors.Is(err, storage.ErrSchema) {
-		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, err)
-	}
+	cfg.Share = true
+	return migrate(ctx, cfg)
+}
+
+func migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	// SQLite would create the file with mode 0644. It gives the -wal and -shm files the mode of the
 	// database. Never open an existing file here: closing it would release SQLite's locks.
 	if _, err := os.Stat(cfg.Path); errors.Is(err, fs.ErrNotExist) {
@@ -82,7 +86,12 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	policy := retry.Policy{Delay: migratePause, MaxRetries: migrateTries - 1}
 	var p schema.Plan
 	for range policy.Attempts(ctx) {
-		if p, err = migrateOnce(ctx, db, cfg); !isBusy(err) {
+		// The first use of db switches the file to WAL mode, so refuse an unusable file before that.
+		_, err = previewMigration(ctx, cfg)
+		if err == nil {
+			p, err = migrateOnce(ctx, db, cfg)
+		}
+		if !isBusy(err) {
 			break
 		}
 	}
@@ -121,32 +130,52 @@ func MigrationSQL(ctx context.Context, cfg Config) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	cfg.Share = true
+	header := "PRAGMA journal_mode = WAL;\nBEGIN IMMEDIATE;"
+	if fileSize(cfg.Path) == 0 { // an existing file keeps its setting
+		header = "PRAGMA auto_vacuum = INCREMENTAL;\n" + header
+	}
+	p, err := previewMigration(ctx, cfg)
+	return p.Script(header, ";", "COMMIT;"), err
+}
+
+// previewMigration plans a migration on a connection that cannot change the file.
+func previewMigration(ctx context.Context, cfg Config) (schema.Plan, error) {
 	dsn := cfg.inspectDSN()
 	if _, err := os.Stat(cfg.Path); errors.Is(err, fs.ErrNotExist) {
 		dsn = ":memory:" // plan for an empty database without creating the file
 	}
 	db, err := sql.Open("sqlite", dsn)
 	if err != nil {
-		return "", err
+		return schema.Plan{}, err
 	}
 	defer func() { _ = db.Close() }()
-	p, err := planMigration(ctx, db, cfg)
-	return p.Script("PRAGMA auto_vacuum = INCREMENTAL;\nPRAGMA journal_mode = WAL;\nBEGIN IMMEDIATE;", ";", "COMMIT;"), err
+	return planMigration(ctx, db, cfg)
 }
 
 func planMigration(ctx context.Context, db sqlrows.Querier, cfg Config) (schema.Plan, error) {
-	if err := checkFormat(ctx, sqlrows.Query(db, classify)); err != nil {
+	q := sqlrows.Query(db, classify)
+	if err := checkFormat(ctx, q); err != nil {
 		return schema.Plan{}, err
 	}
 	expected, err := loadSchema(cfg)
 	if err != nil {
 		return schema.Plan{}, err
 	}
-	state, err := expected.Inspect(ctx, sqlrows.Query(db, classify))
+	found, err := readContents(ctx, q, expected)
 	if err != nil {
 		return schema.Plan{}, err
 	}
-	return expected.Plan(ctx, sqlrows.Query(db, classify), state)
+	var state schema.State
+	if found.installed {
+		state, err = expected.Inspect(ctx, q)
+	} else {
+		err = found.check(cfg.Share)
+	}
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	return expected.Plan(ctx, q, state)
 }
 
 // checkFormat returns ErrSchema unless the file is empty or is a SQLite database in UTF-8.

@@ -35,6 +35,9 @@ type Config struct {
 	// Path is the database file. Its directory must exist and be writable, because SQLite creates
 	// the write-ahead log there.
 	Path string
+	// Share lets [Open] add QueueBox's schema to a file that holds another program's tables, as
+	// [Migrate] does. It is not needed once the file has the schema.
+	Share bool
 	// Synchronous sets PRAGMA synchronous: FULL (the default), EXTRA, NORMAL or OFF. The last two
 	// can lose committed writes on power failure and require AllowUnsafeDurability.
 	Synchronous string
@@ -90,7 +93,8 @@ var _ storage.Store = (*Store)(nil)
 
 // Open opens the database file, creating and migrating it as needed. It returns
 //   - [storage.ErrUnsafeDurability] if the settings can lose committed writes,
-//   - [storage.ErrSchema] if the schema is too new or the file is not a QueueBox database, or
+//   - [storage.ErrSchema] if the schema is too new, or the file belongs to another program (see
+//     [Config.Share]), or
 //   - [storage.ErrUnavailable] if the file is locked or cannot be opened.
 func Open(ctx context.Context, cfg Config) (*Store, error) {
 	cfg, err := cfg.withDefaults()
@@ -101,7 +105,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if v.free < mib {
 		cfg.releaseReserve(ctx) // make room for SQLite's -shm file, which even a read needs
 	}
-	if _, err := Migrate(ctx, cfg); err != nil {
+	if _, err := migrate(ctx, cfg); err != nil {
 		return nil, err
 	}
 	queries, err := loadQueries(cfg.ClockExpr)

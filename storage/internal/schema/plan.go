@@ -42,7 +42,7 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 		return Plan{}, fmt.Errorf("%w with the newer build that migrated this database", state.Missing.err())
 	}
 	p := Plan{From: state.Version, To: s.Version, restores: state.Missing}
-	table := s.Prefix + versionTable
+	table := s.Prefix + VersionTable
 	add := func(m migration) {
 		for _, statement := range m.statements {
 			// Skip objects that an interrupted upgrade has already created. Never skip a statement

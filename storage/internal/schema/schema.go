@@ -22,9 +22,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// versionTable has one row for each applied migration. Row 0 is written before the first migration
+// VersionTable has one row for each applied migration. Row 0 is written before the first migration
 // starts and holds its checksum, so that only the same migration can resume after an interruption.
-const versionTable = "queuebox_version"
+const VersionTable = "queuebox_version"
 
 // seedRows is the Object.Kind of the rows that a migration inserts.
 const seedRows = "initial rows of"
@@ -166,7 +166,7 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 	if err != nil {
 		return State{}, err
 	}
-	if !have["table "+versionTable] {
+	if !have["table "+VersionTable] {
 		for object := range have {
 			if strings.HasPrefix(object, "table ") {
 				return State{Foreign: "the database has tables from another program or from an earlier development build"}, nil
@@ -174,7 +174,7 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 		}
 		return State{}, nil
 	}
-	if !have["column "+versionTable+".checksum"] {
+	if !have["column "+VersionTable+".checksum"] {
 		return State{Versioned: true, Foreign: OtherBuild("", s.migrations[0].checksum)}, nil
 	}
 	state, err := s.readVersions(ctx, q)
@@ -211,14 +211,14 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 // ignores the rows of migrations that only a newer build knows.
 func (s *Schema) readVersions(ctx context.Context, q core.Query) (State, error) {
 	state := State{Versioned: true, checksums: map[int64]string{}}
-	rows, err := q(ctx, "SELECT version_id, checksum FROM "+s.Prefix+versionTable)
+	rows, err := q(ctx, "SELECT version_id, checksum FROM "+s.Prefix+VersionTable)
 	if err != nil {
 		return state, err
 	}
 	for _, row := range rows {
 		version, err := strconv.ParseInt(row[0], 10, 64)
 		if err != nil {
-			return state, fmt.Errorf("read %s: %w", versionTable, err)
+			return state, fmt.Errorf("read %s: %w", VersionTable, err)
 		}
 		state.Version = max(state.Version, version)
 		state.checksums[version] = row[1]
@@ -259,7 +259,7 @@ func (s *Schema) CheckQuery() string {
 	checksums := core.Map(s.migrations, func(m migration) string { return m.checksum })
 	queries := []string{s.Catalog, fmt.Sprintf("SELECT CASE WHEN MAX(version_id) BETWEEN %d AND %d "+
 		"AND SUM(CASE WHEN version_id > 0 AND checksum IN ('%s') THEN 1 ELSE 0 END) = %d THEN 'version' ELSE '' END FROM %s%s",
-		s.Version, s.lastSupported(), strings.Join(checksums, "', '"), len(checksums), s.Prefix, versionTable)}
+		s.Version, s.lastSupported(), strings.Join(checksums, "', '"), len(checksums), s.Prefix, VersionTable)}
 	for _, o := range s.Objects {
 		if o.Kind == seedRows {
 			queries = append(queries, s.rowsQuery(o))

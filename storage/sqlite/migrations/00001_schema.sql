@@ -2,6 +2,9 @@
 -- columns have the names that the statements of package sqlengine use. Times are Unix microseconds,
 -- and text is compared by bytes. A message's position is twice its id, plus one if it has an
 -- ordering key, a group or a flow. Migrate replaces the placeholder "now" with the clock.
+--
+-- An application may share the file, and Migrate looks for name collisions only before this first
+-- migration. The objects that later migrations add must have names that start with "queuebox_".
 
 -- +goose Up
 CREATE TABLE queue (
