@@ -140,7 +140,7 @@ func freshContext(s *scenario) {
 	ids = append(ids, s.enqueueMany(4, setUser)...)
 	d := s.connect().work(1)
 	for _, id := range ids {
-		s.Empty(d.await("started", id).Context, "K18: each job starts with a fresh context")
+		s.Empty(d.await("started", id).Context, "K8: each job starts with a fresh context")
 	}
 	s.completes("the step sets a context", ids[0])
 }
