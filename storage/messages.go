@@ -456,8 +456,9 @@ type Settlement struct {
 	// HasDelay is set; otherwise the queue's [RetryPolicy] determines the delay.
 	Delay    time.Duration
 	HasDelay bool
-	// Error and ReasonCode say why the message is retried or dead-lettered. The caller MUST remove
-	// NUL bytes from Error and truncate it to 2000 bytes.
+	// Error and ReasonCode replace the message's last error and reason code. A completion or release
+	// replaces them only if Error is set, and never adds a failed attempt. The caller MUST remove NUL
+	// bytes from Error and truncate it to 2000 bytes.
 	Error      string
 	ReasonCode string
 	// Checkpoint is saved by a retry or release, even if the message dies or is cancelled.

@@ -280,15 +280,17 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		rec.Outcome = storage.OutcomeCancelled
 		rec.DeadReason = storage.DeadReasonNone
 	}
-	switch it.Action {
-	case storage.ActionComplete:
-		m.Result = it.Result
-		m.Checkpoint = nil
-	case storage.ActionRetry, storage.ActionDeadLetter:
+	failed := it.Action == storage.ActionRetry || it.Action == storage.ActionDeadLetter
+	if failed {
+		m.recordFailure(storage.AttemptOutcome(it.Action), at, it.Error)
+	}
+	if failed || it.Error != "" {
 		m.LastError = it.Error
 		m.ReasonCode = it.ReasonCode
-		m.recordFailure(storage.AttemptOutcome(it.Action), at, it.Error)
-	default:
+	}
+	if it.Action == storage.ActionComplete {
+		m.Result = it.Result
+		m.Checkpoint = nil
 	}
 	m.save(core.SettledCheckpoint(it))
 	delay := max(it.Delay, 0)

@@ -236,6 +236,7 @@ var wants = map[string]want{
 	// claim is still held (S1, S2, S13).
 	"settle_lock":         {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"settle_policy":       {kinds: "SELECT", locks: "queue NOLOCK", params: "list", result: rows},
+	"settle_error":        {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
 	"complete_copy":       {kinds: "INSERT SELECT", locks: "ordering_key NOLOCK, message ROWLOCK, completed", params: "list now", result: change, fenced: true},
 	"settle_dead":         {kinds: "INSERT SELECT", locks: "ordering_key NOLOCK, message ROWLOCK, dead", params: "list now", result: change, fenced: true},
 	"settle_requeue":      {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list now", result: change, fenced: true},

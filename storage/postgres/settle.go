@@ -27,8 +27,10 @@ func (s claimDriver) WaitRow(ctx context.Context, ref storage.Ref) error {
 // it locks their ordering keys first, and afterward makes each key's next message claimable.
 func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, mode core.LockMode) (storage.SettleResult, error) {
 	out := storage.SettleResult{Items: make([]storage.Settled, len(items))}
-	// A batch that has only completions without a result payload can use a much cheaper statement.
-	simple := !slices.ContainsFunc(items, func(it storage.Settlement) bool { return it.Action != storage.ActionComplete || it.Result != nil })
+	// A batch that has only completions without a result or an error can use a much cheaper statement.
+	simple := !slices.ContainsFunc(items, func(it storage.Settlement) bool {
+		return it.Action != storage.ActionComplete || it.Result != nil || it.Error != ""
+	})
 	var err error
 	switch keyed := core.Keyed(items[0].Ref); {
 	case mode.WaitForRow:

@@ -28,6 +28,8 @@ func settleTests() []testCase {
 		{name: "S4_release_and_complete_on_the_last_attempt", clocks: settable, run: settleLastAttempt},
 		{name: "S4_unlimited_attempts", clocks: settable, run: settleNoLimit},
 		{name: "S9_error_of_2000_bytes_round_trips", clocks: settable, run: settleLongError},
+		{name: "S18_complete_stores_an_error", clocks: settable, run: settleCompleteWithError},
+		{name: "S19_release_stores_an_error", clocks: settable, run: settleReleaseWithError},
 		{name: "S11_invalid_items_do_not_affect_batch", clocks: bothClocks, run: settleBatch},
 		{name: "S11_all_actions_and_many_queues_in_one_batch", clocks: bothClocks, run: settleMixed},
 		{name: "S7_same_message_in_several_items_is_applied_once", clocks: bothClocks, run: settleSameTwice},
@@ -396,4 +398,73 @@ func settleSameTwice(t *testing.T, e *env) {
 		require.Equal(t, storage.StatePending, m.State)
 		require.Equal(t, 3, statuses[storage.ItemSettled])
 	}
+}
+
+// withError returns a settlement that has an error and a reason code.
+func withError(c storage.Claimed, a storage.Action, text string) storage.Settlement {
+	s := settlement(c, a)
+	s.Delay = 0
+	s.Error = text
+	s.ReasonCode = "code of " + text
+	return s
+}
+
+// requireError checks that a message has the given state and the error that withError gave it.
+func (e *env) requireError(t *testing.T, ref storage.Ref, state storage.State, text string) {
+	t.Helper()
+	m := e.get(t, ref)
+	require.Equal(t, state, m.State)
+	require.Equal(t, text, m.LastError)
+	require.Equal(t, "code of "+text, m.ReasonCode)
+	require.Empty(t, m.FailedAttempts)
+}
+
+func settleCompleteWithError(t *testing.T, e *env) {
+	e.enqueueN(t, 3)
+	e.enqueueOne(t, func(m *storage.NewMessage) { m.OrderingKey = "k" })
+	cs := e.claimN(t, 4)
+	items := []storage.Settlement{
+		settlement(cs[0], storage.ActionComplete),
+		withError(cs[1], storage.ActionComplete, "plain"),
+		withError(cs[2], storage.ActionComplete, "with follow-up"),
+		withError(cs[3], storage.ActionComplete, "ordered"),
+	}
+	items[2].FollowUps = []storage.NewMessage{e.message()}
+	for i := range items {
+		items[i].Result = nil
+	}
+	for _, got := range e.settle(t, items...) {
+		require.Equal(t, storage.ItemApplied, got.Status)
+	}
+	require.Empty(t, e.get(t, items[0].Ref).LastError)
+	e.claimOne(t) // the follow-up
+	for _, it := range items[1:] {
+		first := it.Error
+		it.Error = "repeated"
+		require.Equal(t, storage.ItemAlreadySettled, e.settle(t, it)[0].Status)
+		e.requireError(t, it.Ref, storage.StateCompleted, first)
+	}
+}
+
+func settleReleaseWithError(t *testing.T, e *env) {
+	ref := e.enqueueOne(t, maxAttempts(1), func(m *storage.NewMessage) { m.ExpireTime = e.now.Add(10 * time.Second) })
+	var c storage.Claimed
+	for _, text := range []string{"first", "first", "second"} {
+		c = e.claimOne(t)
+		require.Equal(t, storage.OutcomeReleased, e.settle(t, withError(c, storage.ActionRelease, text))[0].Outcome)
+		e.requireError(t, ref, storage.StatePending, text)
+		require.Zero(t, e.get(t, ref).Attempt)
+	}
+	require.Equal(t, storage.ItemAlreadySettled, e.settle(t, withError(c, storage.ActionRelease, "repeated"))[0].Status)
+	e.requireError(t, ref, storage.StatePending, "second")
+
+	plain := settlement(e.claimOne(t), storage.ActionRelease)
+	plain.Delay = 0
+	e.settle(t, plain)
+	e.requireError(t, ref, storage.StatePending, "second")
+
+	c = e.claimOneAs(t, "A", time.Minute)
+	e.advance(t, 10*time.Second)
+	require.Equal(t, storage.OutcomeDead, e.settle(t, withError(c, storage.ActionRelease, "expired"))[0].Outcome)
+	e.requireError(t, ref, storage.StateDead, "expired")
 }

@@ -16,6 +16,7 @@ import (
 const (
 	qSettleLock    statement = "settle_lock"
 	qSettlePolicy  statement = "settle_policy"
+	qSettleError   statement = "settle_error"
 	qCompleteCopy  statement = "complete_copy"
 	qSettleDead    statement = "settle_dead"
 	qSettleRequeue statement = "settle_requeue"
@@ -175,6 +176,7 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 func (c *session) apply(ctx context.Context, items []storage.Settlement, all []decision, now time.Time) error {
 	var (
 		completed, dead, pending [][]any
+		errorTexts               [][]any
 		history                  = make([][]any, 0, len(all))
 		finished                 []int64
 		heads                    []deadHead
@@ -184,6 +186,9 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 		it := &items[d.item]
 		id := core.IDOf(it.Ref.Position)
 		token := c.s.engine.Values.TokenText(it.Token)
+		if it.Error != "" && (it.Action == storage.ActionComplete || it.Action == storage.ActionRelease) {
+			errorTexts = append(errorTexts, []any{id, it.Ref.QueueID, token, it.Error, it.ReasonCode})
+		}
 		switch d.outcome {
 		case storage.OutcomeCompleted:
 			completed = append(completed, []any{id, it.Ref.QueueID, token, resultText(it.Result)})
@@ -210,6 +215,11 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 		history = append(history, []any{id, token, it.Ref.QueueID, available, it.Action, d.outcome, d.reason})
 	}
 	var steps []step
+	for rows := errorTexts; len(rows) > 0; {
+		n := rowsPerList(rows)
+		steps = append(steps, expectStep(qSettleError, n, c.list(rows[:n:n])))
+		rows = rows[n:]
+	}
 	for _, part := range []struct {
 		q    statement
 		rows [][]any

@@ -27,6 +27,7 @@ timed AS MATERIALIZED (
 ),
 checked AS MATERIALIZED (
     SELECT DISTINCT ON (t.queue_id, t.position) t.*,
+        t.error IS NOT NULL OR t.action IN ({{action.retry}}, {{action.dead_letter}}) AS sets_error,
         CASE WHEN t.action = {{action.complete}} THEN {{outcome.completed}}
             WHEN t.replaced THEN {{outcome.cancelled}}
             WHEN t.action = {{action.dead_letter}} THEN {{outcome.dead}}
@@ -61,8 +62,8 @@ returned AS (
         stage = {{pending_stage "m" "d.available_time > d.now"}},
         ready_time = d.available_time,
         attempt = m.attempt - CASE WHEN d.outcome = {{outcome.released}} THEN 1 ELSE 0 END,
-        last_error = CASE WHEN d.action = {{action.retry}} THEN d.error ELSE m.last_error END,
-        reason_code = CASE WHEN d.action = {{action.retry}} THEN d.reason_code ELSE m.reason_code END,
+        last_error = CASE WHEN d.sets_error THEN d.error ELSE m.last_error END,
+        reason_code = CASE WHEN d.sets_error THEN d.reason_code ELSE m.reason_code END,
         attempt_history = CASE WHEN d.action = {{action.retry}}
             THEN {{append_attempt (print failure.retried) "d.now" "d.error"}} ELSE m.attempt_history END,
         {{save_checkpoint "d"}},
@@ -75,7 +76,9 @@ removed AS (
     DELETE FROM queuebox.message m
     USING decided d
     WHERE {{join_message "d"}} AND d.outcome IN ({{outcome.completed}}, {{outcome.dead}}, {{outcome.cancelled}})
-    RETURNING d.action, d.outcome AS decided, d.dead_reason, d.now, d.error, d.reason_code AS code, d.result, m.*,
+    RETURNING d.action, d.outcome AS decided, d.dead_reason, d.now, d.result, m.*,
+        CASE WHEN d.sets_error THEN d.error ELSE m.last_error END AS new_error,
+        CASE WHEN d.sets_error THEN d.reason_code ELSE m.reason_code END AS new_code,
         d.new_checkpoint, d.new_progress, {{new_wire_bytes "d"}} AS new_wire_bytes,
         CASE WHEN d.action IN ({{action.retry}}, {{action.dead_letter}})
             THEN {{append_attempt "d.action" "d.now" "d.error"}} ELSE m.attempt_history END AS new_history
@@ -86,7 +89,7 @@ completed AS (
         reason_code, ordering_key, group_key, result)
     SELECT {{fixed_columns "r"}}, r.progress, r.attempt_history,
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
-        r.last_error, r.reason_code, {{key_name "r"}}, r.group_key,
+        r.new_error, r.new_code, {{key_name "r"}}, r.group_key,
         r.result
     FROM removed r
     WHERE r.decided = {{outcome.completed}}
@@ -99,10 +102,7 @@ dead AS (
         coalesce(r.new_progress, r.progress), coalesce(r.new_checkpoint, r.checkpoint_data), r.new_history,
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
         r.new_wire_bytes, CASE r.decided WHEN {{outcome.cancelled}} THEN {{state.cancelled}} ELSE {{state.dead}} END,
-        r.action, r.dead_reason,
-        CASE WHEN r.action = {{action.release}} THEN r.last_error ELSE r.error END,
-        CASE WHEN r.action = {{action.release}} THEN r.reason_code ELSE r.code END,
-        {{key_name "r"}}, r.group_key
+        r.action, r.dead_reason, r.new_error, r.new_code, {{key_name "r"}}, r.group_key
     FROM removed r
     WHERE r.decided IN ({{outcome.dead}}, {{outcome.cancelled}})
 ),
@@ -136,7 +136,8 @@ CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
 {{template "settle" "wait"}}
 
 -- name: complete
--- Fast path for "settle" when every item is a completion. The :positions must be distinct.
+-- Fast path for "settle" when every item is a completion without a result or an error. The
+-- :positions must be distinct.
 --
 -- It locks the rows by id, state and token, skipping locked ones; the CASE makes the planner look
 -- up each message by its id. It then reads the clock and checks the leases of the locked rows (S2,

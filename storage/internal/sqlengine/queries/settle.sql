@@ -19,6 +19,16 @@ SELECT q.queue_id, q.retry_min_us, q.retry_max_us, q.retry_multiplier, q.retry_j
 FROM {{list "queue_id bigint"}}
 {{join}} queuebox.queue AS q {{seek "queue_pk" "dirty"}} ON q.queue_id = j.queue_id
 
+-- name: settle_error
+-- Stores the errors of completions and releases, before the statements that apply them. Few have an
+-- error, so the others do not pay for the columns. The caller has locked the rows.
+UPDATE m
+SET m.last_error = {{as_text "j.error"}}, m.reason_code = {{as_text "j.reason_code"}}
+FROM {{list "id bigint, queue_id bigint, token token, error long_text, reason_code text"}}
+{{join}} queuebox.message AS m {{seek "message_pk" "write"}}
+    ON m.id = j.id AND m.queue_id = j.queue_id
+WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.lease_end > {{now}}
+
 -- name: complete_copy
 -- Copies each listed message to the completed table if its claim is still held. The caller has
 -- locked the rows in an earlier statement and retries the transaction if any claim has been lost.
