@@ -175,7 +175,7 @@ func (m *ImportItem) checkPast(v *api.Validator) {
 	v.Name("reason_code", m.ReasonCode)
 	v.Checkpoint(&storage.Checkpoint{Data: m.Checkpoint, Progress: m.Progress})
 	m.ClaimTime = v.Time("claim_time", m.ClaimTime)
-	m.LastError = v.ErrorText(m.LastError)
+	m.LastError = v.ErrorText("last_error", m.LastError)
 	if len(m.FailedAttempts) > maxFailedAttempts {
 		v.Invalid("failed_attempts", "has %d items; at most %d are allowed", len(m.FailedAttempts), maxFailedAttempts)
 		return

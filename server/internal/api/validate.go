@@ -409,9 +409,9 @@ func MapBytes(m map[string]string, perEntry int) (n int) {
 }
 
 // ErrorText removes NUL bytes from s and truncates it to maxErrorBytes, at a rune boundary (S9).
-func (v *Validator) ErrorText(s string) string {
+func (v *Validator) ErrorText(field, s string) string {
 	if !utf8.ValidString(s) {
-		v.Invalid("error", "is not valid UTF-8")
+		v.Invalid(field, "is not valid UTF-8")
 	}
 	s = strings.ReplaceAll(s, "\x00", "")
 	if len(s) > maxErrorBytes {

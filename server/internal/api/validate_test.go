@@ -27,12 +27,12 @@ func TestEachViolationHasItsOwnReason(t *testing.T) {
 }
 
 func TestS9ErrorTextIsTruncated(t *testing.T) {
-	require.Equal(t, "ab", new(Validator).ErrorText("a\x00b"))
+	require.Equal(t, "ab", new(Validator).ErrorText("error", "a\x00b"))
 	long := "x"
 	for len(long) < 3000 {
 		long += "ä"
 	}
-	cut := new(Validator).ErrorText(long)
+	cut := new(Validator).ErrorText("error", long)
 	require.Len(t, cut, 1999, "on a rune boundary")
 	require.Equal(t, long[:1999], cut)
 }

@@ -29,6 +29,11 @@ type Settlement struct {
 	ReasonCode string
 	// Result is stored with a completed message.
 	Result []byte
+	// ResultError says why a completion has no result. It becomes the message's last error.
+	ResultError string
+	// UnhandledError says why the worker that releases a message cannot handle it. The broker then
+	// chooses the delay, and eventually turns the release into a retry.
+	UnhandledError string
 	// FollowUps are enqueued in the same transaction as a completion. They inherit the message's group
 	// and batch.
 	FollowUps []storage.NewMessage
@@ -115,7 +120,7 @@ func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.
 	v.Delay("delay_ms", s.Delay)
 	v.Name("reason_code", s.ReasonCode)
 	v.Checkpoint(&s.Checkpoint)
-	out.Error = v.ErrorText(s.Error)
+	out.Error = v.ErrorText("error", s.Error)
 	out.HasDelay = s.HasDelay || s.Delay != 0 || s.Action == storage.ActionRelease
 
 	only := func(field string, set bool, actions ...storage.Action) {
@@ -130,6 +135,24 @@ func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.
 	only("progress", s.Checkpoint.HasProgress, storage.ActionRetry, storage.ActionRelease)
 	only("error", s.Error != "", storage.ActionRetry, storage.ActionDeadLetter)
 	only("reason_code", s.ReasonCode != "", storage.ActionDeadLetter)
+	only("result_error", s.ResultError != "", storage.ActionComplete)
+	only("unhandled_error", s.UnhandledError != "", storage.ActionRelease)
+
+	if s.ResultError != "" {
+		// Storage ignores an empty error, which is what remains of a text of NUL bytes.
+		out.Error = cmp.Or(v.ErrorText("result_error", s.ResultError), "the result was dropped")
+		out.ReasonCode = api.CodeResultDropped
+		if len(s.Result) > 0 {
+			v.Invalid("result_error", "cannot be combined with result; set only one of them")
+		}
+	}
+	if s.UnhandledError != "" {
+		out.Error = cmp.Or(v.ErrorText("unhandled_error", s.UnhandledError), "no handler")
+		out.ReasonCode = api.CodeUnhandled
+		if s.HasDelay || s.Delay != 0 {
+			v.Invalid("unhandled_error", "cannot be combined with delay_ms, because the server chooses the delay")
+		}
+	}
 	return out
 }
 
@@ -297,7 +320,7 @@ func (b *settleBatch) flush(ctx context.Context) error {
 	}
 	b.pending = nil
 	b.index = nil
-	results, now, err := b.batcher.Settle(ctx, b.caller.FairnessKey, sent)
+	results, now, err := b.apply(ctx, sent, index)
 	if err != nil {
 		b.releaseHeld(nil, nil)
 		return err
@@ -323,6 +346,24 @@ func (b *settleBatch) flush(ctx context.Context) error {
 	b.record(sent, results, index)
 	b.announceSettled(sent, results, index, now)
 	return nil
+}
+
+// apply sends settlements to storage. index[k] is the index of sent[k] in the request.
+func (b *settleBatch) apply(ctx context.Context, sent []storage.Settlement, index []int) ([]storage.Settled, time.Time, error) {
+	var unhandled []int
+	for k, i := range index {
+		if b.in[i].UnhandledError != "" {
+			unhandled = append(unhandled, k)
+		}
+	}
+	if err := b.planUnhandled(ctx, sent, unhandled); err != nil {
+		return nil, time.Time{}, err
+	}
+	results, now, err := b.batcher.Settle(ctx, b.caller.FairnessKey, sent)
+	if err == nil {
+		b.replayUnhandled(ctx, sent, unhandled, results)
+	}
+	return results, now, err
 }
 
 // record reports the results to the recorder. index[k] is the index of sent[k] in the request. The

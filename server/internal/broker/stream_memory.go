@@ -179,7 +179,7 @@ func requestBytes(rs []Renewal, ss []Settlement) int64 {
 	for i := range ss {
 		s := &ss[i]
 		n += len(s.Queue) + len(s.Claim.MessageID) + len(s.Claim.Token) + len(s.Error) + len(s.ReasonCode) + len(s.Result)
-		n += api.CheckpointBytes(&s.Checkpoint)
+		n += len(s.ResultError) + len(s.UnhandledError) + api.CheckpointBytes(&s.Checkpoint)
 		for k := range s.FollowUps {
 			n += api.ContentBytes(&s.FollowUps[k])
 		}

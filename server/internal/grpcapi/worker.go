@@ -132,7 +132,7 @@ func fromRenewal(r *queueboxv1.RenewItem) broker.Renewal {
 func fromComplete(r *queueboxv1.CompleteRequest) broker.Settlement {
 	return broker.Settlement{
 		Action: storage.ActionComplete, Queue: r.GetQueue(), Claim: fromClaim(r),
-		Result: r.GetResult(), FollowUps: convertAll(r.GetFollowUps(), fromEnqueue),
+		Result: r.GetResult(), ResultError: r.GetResultError(), FollowUps: convertAll(r.GetFollowUps(), fromEnqueue),
 	}
 }
 
@@ -153,7 +153,7 @@ func fromDeadLetter(r *queueboxv1.DeadLetterRequest) broker.Settlement {
 func fromRelease(r *queueboxv1.ReleaseRequest) broker.Settlement {
 	return broker.Settlement{
 		Action: storage.ActionRelease, Queue: r.GetQueue(), Claim: fromClaim(r),
-		Delay: fromMillis(r.GetDelayMs()), Checkpoint: fromCheckpoint(r, r.Progress != nil),
+		Delay: fromMillis(r.GetDelayMs()), UnhandledError: r.GetUnhandledError(), Checkpoint: fromCheckpoint(r, r.Progress != nil),
 	}
 }
 
