@@ -99,6 +99,8 @@ def test_literal_of_mixed_types_works_or_names_the_version_that_it_needs():
 
 def test_unknown_keys_are_ignored():
     assert JsonCodec(Tree).decode(b'{"size":1,"new":2}') == Tree(1)
+    assert JsonCodec(Tree).decode(b'{"size":1,"Children":2}') == Tree(1)
+    assert PydanticCodec(Invoice).decode(b'{"NetTotal":1}') == Invoice()
 
 
 @pytest.mark.parametrize("fraction", ["5", "500000001"])
@@ -112,8 +114,6 @@ def test_times_from_other_languages(fraction):
     [
         (JsonCodec(Tree), b'{"size":1,"children":[{"size":"secret"}]}', "$.children[0].size"),
         (JsonCodec(Tree), b"{}", "missing required field `size`"),
-        (JsonCodec(Point), b'{"x":1,"Y":2}', "$.y is missing, but the payload has Y"),
-        (PydanticCodec(User), b'{"age":1}', "$.Age is missing, but the payload has age"),
         (JsonCodec(int), b"true", "Expected `int`, got `bool`"),
         (JsonCodec(Literal[1]), b"true", "got `bool`"),
         (JsonCodec(Color), b'"secret"', "Invalid enum value"),
@@ -169,8 +169,6 @@ def test_pydantic_reads_every_digit_under_each_accepted_name(name):
     [invoice] = PydanticCodec(list[Invoice]).decode(b"[%s]" % payload)
     assert (str(invoice.net_total), str(invoice.rates[1])) == (number, "1.10")
     assert (invoice.rates[0], invoice.extra) == (0.5, [0.25])
-    with pytest.raises(ValueError, match="the payload has NetTotal"):
-        PydanticCodec(Invoice).decode(b'{"NetTotal":1}')
 
 
 @pytest.mark.parametrize("codec", [JsonCodec(), PydanticCodec(Invoice)])

@@ -70,11 +70,8 @@ def _encode(value: Any, encoder: Callable[[Any], bytes], leaf: Callable[[Any], b
     return payload
 
 
-def _conform(value: Any, schemas: list[Any], definitions: Any, path: str = "$") -> Any:
-    """Rejects a key that is another spelling of an absent field, such as UnitPrice.
-
-    Returns the value with a string for each number whose only type is a pydantic decimal.
-    """
+def _quote_decimals(value: Any, schemas: list[Any], definitions: Any) -> Any:
+    """Returns the value with a string for each number whose only type is a pydantic decimal."""
     schemas = [s for s in schemas if isinstance(s, dict)]
     for s in schemas:  # The loop also visits the schemas that it appends.
         schemas += [*s.get("anyOf", ()), *s.get("oneOf", ()), *s.get("allOf", ())]
@@ -82,17 +79,13 @@ def _conform(value: Any, schemas: list[Any], definitions: Any, path: str = "$") 
     if isinstance(value, list):
         for index, item in enumerate(value):
             inner = [(s.get("prefixItems", [])[index:] or [s.get("items")])[0] for s in schemas]
-            value[index] = _conform(item, inner, definitions, f"{path}[{index}]")
+            value[index] = _quote_decimals(item, inner, definitions)
     elif isinstance(value, dict) and schemas:
-        fields = {name for s in schemas for name in s.get("properties", ())}
-        absent = {re.sub("[-_]", "", name).lower(): name for name in fields - value.keys()}
         for key, item in value.items():
-            if key not in fields and (name := absent.get(re.sub("[-_]", "", key).lower())):
-                raise ValueError(f"{path}.{name} is missing, but the payload has {key}")
             inner = [
                 s.get("properties", {}).get(key, s.get("additionalProperties")) for s in schemas
             ]
-            value[key] = _conform(item, inner, definitions, f"{path}.{key}")
+            value[key] = _quote_decimals(item, inner, definitions)
     elif isinstance(value, msgspec.Raw):
         types = [s.get("type") for s in schemas]
         return bytes(value).decode() if "decimal" in types and "number" not in types else value
@@ -148,7 +141,7 @@ _parse = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 class JsonCodec(Generic[T]):
     """JSON that is validated against a type that msgspec supports, when encoding and decoding.
 
-    Unknown keys are ignored, unless they are another spelling of an absent field.
+    Unknown keys are ignored, and a missing field takes its default.
     """
 
     content_type = "application/json"
@@ -156,7 +149,7 @@ class JsonCodec(Generic[T]):
     def __init__(self, schema: type[T] | Any = Any) -> None:
         self._schema = schema
         self._decoder: msgspec.json.Decoder[T] = msgspec.json.Decoder(schema)
-        self._shape = msgspec.json.schema(schema)
+        msgspec.json.schema(schema)  # Unlike the decoder, it refuses a class that it cannot read.
 
     def encode(self, value: T) -> bytes:
         payload = _encode(value, _to_json, _to_json)
@@ -165,8 +158,6 @@ class JsonCodec(Generic[T]):
         return payload
 
     def decode(self, payload: bytes) -> T:
-        if definitions := self._shape.get("$defs"):
-            _conform(_parse(payload), [self._shape], definitions)
         try:
             return self._decoder.decode(payload)
         except msgspec.DecodeError as error:
@@ -201,7 +192,8 @@ class PydanticCodec(JsonCodec[T]):
         from pydantic import ValidationError
 
         # pydantic reads a JSON number as a float, even for a decimal.
-        payload = _to_json(_conform(_parse(payload), [self._shape], self._shape.get("$defs")))
+        value = _quote_decimals(_parse(payload), [self._shape], self._shape.get("$defs"))
+        payload = _to_json(value)
         try:
             return self._adapter.validate_json(payload)
         except ValidationError as error:
