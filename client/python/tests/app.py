@@ -8,6 +8,7 @@ import signal
 import sqlite3
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from contextvars import ContextVar
 
@@ -54,6 +55,17 @@ def handle(job):
         case "follow up":
             job.follow_up(client.queue(job.queue), "transaction", idempotency_key="next")
     return os.getpid()
+
+
+stuck_worker = Worker(client, stop_timeout=0.05)
+stuck_async_worker = AsyncWorker(client, stop_timeout=0.05)
+
+
+@stuck_worker.handler(queue, timeout=0.05)
+@stuck_async_worker.handler(queue, timeout=0.05)
+async def hang(job):
+    """Blocks its event loop, and a thread for which the interpreter waits at its exit."""
+    ThreadPoolExecutor().submit(time.sleep, 600).result()
 
 
 def swap(job):

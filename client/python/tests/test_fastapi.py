@@ -2,10 +2,11 @@ import asyncio
 import json
 from contextlib import asynccontextmanager
 
-from fastapi import FastAPI
+from fastapi import BackgroundTasks, FastAPI
 
 from queuebox import AsyncClient, AsyncWorker, QueueSettings, WorkerState
 from queuebox.fastapi import health, lifespan
+from queuebox.testing import Recorded, record_enqueues
 
 
 def application(worker, events):
@@ -60,6 +61,28 @@ def test_shutdown_finishes_the_job_before_the_application_closes(server, queue):
     message = queue.enqueue(1)
     asyncio.run(main())
     assert message.state().result == 1
+
+
+def test_application_stays_in_service_without_the_server():
+    async def main():
+        async with AsyncClient("127.0.0.1:1") as client:
+            worker = AsyncWorker(client, stop_timeout=0.1)
+            worker.handler(client.queue("q"))(print)
+            app = application(worker, [])
+            async with app.router.lifespan_context(app):
+                while worker.status().state is not WorkerState.DISCONNECTED:
+                    await asyncio.sleep(0.01)
+                assert await get_health(app) == (200, {"state": "disconnected", "running": 0})
+
+    asyncio.run(main())
+
+
+def test_background_task_enqueues():
+    tasks, client = BackgroundTasks(), AsyncClient()
+    tasks.add_task(client.queue("q").enqueue_in, None, 1)
+    with record_enqueues(client) as recorded:
+        asyncio.run(tasks())
+    assert recorded == [Recorded("q", 1)]
 
 
 def test_failed_worker_is_unhealthy_and_the_application_still_closes(server, queue):

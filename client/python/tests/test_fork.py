@@ -45,6 +45,29 @@ else:
     assert f"id {socket.gethostname()}-{int(run.stdout)}-" in run.stderr
 
 
+def test_script_declares_its_settings_and_can_still_fork(queue):
+    program = f"""
+import os, sqlite3, sys
+from queuebox import Client, QueueSettings
+
+def enqueue(name):
+    queue = client.queue(name, settings=QueueSettings(max_attempts=3))
+    queue.enqueue_in(sqlite3.connect(os.environ["DATABASE"], 60, isolation_level=None), 1)
+    return queue
+
+client = Client(timeout=60)
+enqueue("{queue.name}")
+if os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+enqueue("{queue.name}-child").enqueue(2)
+"""
+    run = python("-c", program)
+    assert run.returncode == 0, run.stderr
+    for name in (queue.name, f"{queue.name}-child"):
+        [handle] = queue._client.queue(name).claim(wait=60)
+        assert handle.max_attempts == 3
+
+
 def test_process_forked_during_run_can_be_terminated():
     program = """
 import os, signal

@@ -24,6 +24,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, create_async_engine
 
 from queuebox import AsyncClient, ClaimLostError, Client, MessageFailedError, QueueBoxError, Worker
+from queuebox.testing import record_enqueues, run_handler
 
 django.conf.settings.configure()
 django.setup()
@@ -426,16 +427,12 @@ def test_invalid_input_through_sqlalchemy_names_the_field(url, queue):
 
 @pytest.mark.parametrize("engine", ["sqlite", "mysql"])
 def test_lost_claim_discards_the_pending_objects_of_a_session(url, queue, table):
-    class Row(sqlalchemy.orm.declarative_base()):
-        __tablename__ = table
-        v = sqlalchemy.Column(sqlalchemy.Text, primary_key=True)
-
     queue.enqueue(1)
     [handle] = queue.claim(lease=600)
     with dbapi(url) as (db, _):
         handle.complete_in(db)
     with refused_commit(alchemy_session), alchemy_session(url) as (session, _):
-        session.add(Row(v="lost"))
+        session.add(mapped(table)(v="lost"))
         with pytest.raises(ClaimLostError):
             handle.complete_in(session)
     assert query(url, f"SELECT v FROM {table}") == []
@@ -483,6 +480,127 @@ def test_autocommit_needs_an_explicit_transaction(url, queue):
         handle.complete_in(db, 2)
         db.commit()
     assert sent.result() == 2
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_enqueue_outside_a_transaction_commits_at_once(url, queue):
+    with closing(connect(url, autocommit=True)) as db, alchemy_session(url) as (session, _):
+        for target in (db, session.get_bind()):
+            reference = queue.enqueue_in(target, 1)
+            assert queue.state(idempotency_key=reference).state == "PENDING"
+
+
+def mapped(table):
+    class Row(sqlalchemy.orm.declarative_base()):
+        __tablename__ = table
+        v = sqlalchemy.Column(sqlalchemy.Text, primary_key=True)
+
+    return Row
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+def test_pending_writes_follow_a_completion_and_precede_messages(url, queue, table):
+    queue.enqueue(1)
+    [handle] = queue.claim(lease=600)
+    handle.follow_up(queue, 2)
+    row, steps = mapped(table), []
+
+    def observe(_connection, _cursor, sql, *_):
+        steps.append(re.search("INSERT|enqueue|complete", sql)[0])
+
+    with alchemy_session(url) as (session, _):
+        session.connection()
+        sqlalchemy.event.listen(session.connection(), "before_cursor_execute", observe)
+        session.add(row(v="first"))
+        handle.complete_in(session)
+        session.add(row(v="second"))
+        queue.enqueue_in(session, 3)
+    assert steps == ["complete", "INSERT", "enqueue", "INSERT", "enqueue"]
+
+
+@pytest.mark.parametrize("engine", ["postgres", "mysql"])
+@pytest.mark.parametrize("event", ["after_flush", "before_commit", "after_commit"])
+def test_session_listener_enqueues(url, queue, table, event):
+    row, references = mapped(table), []
+
+    def listen(session):
+        def enqueue(*_):
+            references.append(queue.enqueue_in(session, 1))
+
+        sqlalchemy.event.listen(session, event, enqueue, once=True)
+
+    with suppress(KeyError), alchemy_session(url) as (session, _):
+        listen(session)
+        with session.begin_nested():
+            session.add(row(v="rolled back"))
+        raise KeyError
+    with alchemy_session(url) as (session, _):
+        listen(session)
+        session.add(row(v="committed"))
+    assert len(references) == 2
+    assert [h.idempotency_key for h in queue.claim(10, wait=60)] == references[1:]
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+@pytest.mark.parametrize(
+    "kind", ["psycopg", "implicit psycopg", "asyncpg", "session", "SQLAlchemy connection"]
+)
+def test_task_that_starts_after_its_transaction_stores_nothing(url, queue, kind):
+    alchemy = create_async_engine(
+        "postgresql+psycopg://", async_creator=lambda: psycopg.AsyncConnection.connect(url)
+    )
+
+    async def main():
+        if kind == "asyncpg":
+            db = await asyncpg.connect(url)
+        elif kind.endswith("psycopg"):
+            db = await psycopg.AsyncConnection.connect(url, autocommit=kind == "psycopg")
+        else:
+            db = AsyncSession(alchemy) if kind == "session" else await alchemy.connect()
+        late = AsyncClient().queue(queue.name)
+        with suppress(KeyError):
+            async with db.transaction() if hasattr(db, "transaction") else db.begin():
+                await late.enqueue_in(db, "in time")
+                task = asyncio.create_task(late.enqueue_in(db, "late"))
+                raise KeyError
+        with pytest.raises((QueueBoxError, asyncpg.InterfaceError), match=r"has ended|in progress"):
+            await task
+        reference = await late.enqueue_in(db, "next")
+        if kind != "asyncpg":
+            await db.commit()
+        await db.close()
+        await alchemy.dispose()
+        return reference
+
+    reference = asyncio.run(main())
+    assert [h.idempotency_key for h in queue.claim(10, wait=60)] == [reference]
+
+
+@pytest.mark.parametrize("transaction", [alchemy_connection, alchemy_session, django_atomic])
+def test_helpers_forget_what_is_rolled_back(tmp_path, transaction):
+    url, client = f"sqlite://{tmp_path}/empty", Client("127.0.0.1:1")
+    queue = client.queue("q")
+
+    def handle(job):
+        with suppress(KeyError), transaction(url) as (db, _):
+            job.complete_in(db)
+            queue.enqueue_in(db, job.data)
+            if job.data == "rolled back":
+                raise KeyError
+
+    runs = [run_handler(queue, handle, data) for data in ("committed", "rolled back")]
+    assert [(run.outcome, len(run.enqueued)) for run in runs] == [("complete", 1), ("retry", 0)]
+
+    with record_enqueues(client) as recorded, transaction(url) as (db, _):
+        django_savepoint = django.db.transaction.atomic
+        savepoint = django_savepoint if transaction is django_atomic else db.begin_nested
+        queue.enqueue_in(db, "outer")
+        with savepoint():
+            queue.enqueue_in(db, "released")
+        with suppress(KeyError), savepoint():
+            queue.enqueue_in(db, "rolled back")
+            raise KeyError
+    assert [message.data for message in recorded] == ["outer", "released"]
 
 
 @pytest.mark.parametrize("engine", ["sqlite"])
@@ -547,16 +665,17 @@ def test_async_psycopg(engines, engine, url, table):
 
 @pytest.mark.parametrize("engine", ["postgres"])
 def test_no_statement_follows_the_rollback_after_a_sibling_fails(engines, engine, url, table):
-    class Connection(psycopg.AsyncConnection):
-        async def execute(self, *args):
+    class Cursor(psycopg.AsyncCursor):
+        async def execute(self, *args, **options):
             try:
-                return await super().execute(*args)
+                return await super().execute(*args, **options)
             except psycopg.errors.InFailedSqlTransaction:
-                await self.rollback()  # The caller of asyncio.gather was waiting for its turn.
+                # The caller of asyncio.gather was waiting for its turn.
+                await self.connection.rollback()
                 raise
 
     async def main():
-        db = await Connection.connect(url)
+        db = await psycopg.AsyncConnection.connect(url, cursor_factory=Cursor)
         async with db, AsyncClient(engines(engine)[1], timeout=60) as client:
             queue = client.queue(table)
             await queue.enqueue(1)
@@ -579,10 +698,9 @@ def test_asyncpg(engines, engine, url, table):
             AsyncClient(engines(engine)[1], timeout=60) as client,
         ):
             queue = client.queue(table)
-            with pytest.raises(QueueBoxError, match="autocommit"):
-                await queue.enqueue_in(db, "alone")
-            with pytest.raises(QueueBoxError, match="not Pool"):
-                await queue.enqueue_in(pool, "alone")
+            for target in (db, pool):
+                alone = await queue.enqueue_in(target, "alone")
+                assert await queue.cancel(idempotency_key=alone) == "CANCELLED"
             with suppress(KeyError):
                 async with db.transaction():
                     await queue.enqueue_in(db, "rolled back")
@@ -594,6 +712,9 @@ def test_asyncpg(engines, engine, url, table):
                 )
             [handle] = await queue.claim(10, lease=600, wait=60)
             assert (handle.data, handle.attributes) == (1, {"é": "$1"})
+            for target, problem in ((db, "autocommit"), (pool, "pool")):
+                with pytest.raises(QueueBoxError, match=problem):
+                    await handle.complete_in_async(target)
             async with db.transaction():
                 await handle.complete_in_async(db, 2)
             assert await queue.result(idempotency_key=reference, timeout=60) == 2
@@ -640,6 +761,9 @@ def test_sqlalchemy_async_session(engines, name, driver):
             await session.rollback()
             await session.connection(execution_options={"isolation_level": "AUTOCOMMIT"})
             with pytest.raises(QueueBoxError, match="autocommit"):
-                await queue.enqueue_in(session, "alone")
+                await handle.complete_in_async(session)
+            for target in (session, engine):
+                alone = await queue.enqueue_in(target, "alone")
+                assert (await queue.state(idempotency_key=alone)).state == "PENDING"
 
     asyncio.run(main())

@@ -1,10 +1,13 @@
 import asyncio
+import re
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
 from queue import SimpleQueue
 
 import pytest
+from conftest import python
 from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 
 from queuebox import (
@@ -17,6 +20,7 @@ from queuebox import (
     QueueBoxError,
     QueueSettings,
     Reject,
+    ResultDroppedError,
     RetryAfter,
     Worker,
     WorkerState,
@@ -221,6 +225,51 @@ def test_helper_reports_a_transaction():
     assert (run.outcome, run.result) == ("complete", 7)
 
 
+def test_helper_reports_a_dropped_result():
+    run = run_handler(offline, lambda job: job.follow_up(offline, 2) or object(), 1)
+    assert (run.outcome, run.reason_code) == ("complete", "result_dropped")
+    assert run.follow_ups == [Recorded("offline", 2)]
+
+
+def test_recording_client_reaches_no_server(client, queue):
+    sent = queue.enqueue(1)
+    declared = client.queue(queue.name, settings=QueueSettings(max_attempts=1))
+    worker = Worker(client)
+    worker.handler(declared)(print)
+    with record_enqueues(client), worker:
+        declared.enqueue(2)
+        assert queue.claim() == []
+        with pytest.raises(QueueBoxError, match="cannot reach a server"):
+            sent.cancel()
+    assert [(h.data, h.attempt, h.max_attempts) for h in queue.claim(10)] == [(1, 1, 20)]
+
+
+def test_handler_that_blocks_the_event_loop_takes_every_slot(client, queue):
+    worker, finish = Worker(client, stop_timeout=0.05), threading.Event()
+
+    @worker.handler(queue, concurrency=4, timeout=0.05)
+    async def handle(job):
+        finish.wait()
+
+    sent = queue.enqueue(1, max_attempts=1)
+    with worker:
+        while worker.status().state is not WorkerState.STUCK:
+            finish.wait(0.01)
+        assert sent.id in str(worker.status().error)
+        finish.set()
+        while not worker.status().healthy:
+            time.sleep(0.01)
+
+
+@pytest.mark.parametrize("worker", ["stuck_worker", "stuck_async_worker"])
+def test_command_exits_when_its_worker_is_stuck(queue, monkeypatch, worker):
+    monkeypatch.setenv("QUEUE", queue.name)
+    sent = queue.enqueue(1)
+    run = python("-m", "queuebox", f"app:{worker}")
+    assert run.returncode == 1
+    assert re.search(f"ERROR the worker is stuck.*{sent.id}", run.stderr)
+
+
 def test_claim_that_ended_in_transit_does_not_start(client, queue, monkeypatch):
     poll, stale = client._core.transport.poll, []
 
@@ -255,9 +304,8 @@ def test_tasks_share_a_declared_queue(client, queue):
     with worker:
         assert double.enqueue(2).result() == 4
         assert worker.status().state is WorkerState.RUNNING
-        with pytest.raises(MessageFailedError) as caught:
+        with pytest.raises(ResultDroppedError, match="completed, but its result was dropped"):
             broken.enqueue(1).result()
-    assert caught.value.reason_code == "invalid_result"
     assert unknown.state().state is MessageState.PENDING
     [difference] = queue.declare(QueueSettings(max_attempts=8)).differences
     assert difference.stored == "7"

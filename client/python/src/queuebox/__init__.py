@@ -11,6 +11,7 @@ from ._errors import (
     ClaimLostError,
     MessageFailedError,
     QueueBoxError,
+    ResultDroppedError,
     WaitTimeoutError,
 )
 from ._handler import Middleware, Reject, RetryAfter, Snooze
@@ -56,6 +57,7 @@ __all__ = [
     "QueueBoxError",
     "QueueSettings",
     "Reject",
+    "ResultDroppedError",
     "RetryAfter",
     "Schedule",
     "Snooze",

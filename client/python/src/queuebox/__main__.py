@@ -1,4 +1,4 @@
-"""Runs a worker until SIGTERM or SIGINT."""
+"""Runs a worker until SIGTERM or SIGINT. If the worker fails or is stuck, it exits with 1."""
 
 import argparse
 import asyncio
@@ -25,13 +25,14 @@ def main() -> None:
     worker = getattr(module, name, None)
     # This call has no effect if the application has configured logging.
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
+    if not isinstance(worker, Worker | AsyncWorker):
+        parser.error(f"module {module_name!r} has no Worker or AsyncWorker named {name!r}")
+    worker._exit_if_stuck()
     try:
         if isinstance(worker, Worker):
             worker.run()
-        elif isinstance(worker, AsyncWorker):
-            asyncio.run(worker.run())
         else:
-            parser.error(f"module {module_name!r} has no Worker or AsyncWorker named {name!r}")
+            asyncio.run(worker.run())
     except QueueBoxError as error:
         sys.exit(f"queuebox: {error}")
 

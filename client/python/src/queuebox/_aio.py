@@ -17,6 +17,7 @@ from ._batches import Batch, Member
 from ._codecs import Codec, D, R, S, T, decode_result
 from ._codes import MessageState
 from ._handle import BaseHandle
+from ._pinning import pins_transaction
 from ._schedules import Overlap, Schedule, set_policy, timing
 from ._transactions import execute_async
 from ._values import MessageStatus, QueueSettings
@@ -38,13 +39,14 @@ class AsyncClient(BaseClient):
 
         `data` and `result` are each a type that JsonCodec supports, a pydantic model, `bytes` or
         a Codec. The default is any JSON value. If `data` is `bytes`, `result` defaults to `bytes`.
-        A worker declares `settings` before its first claim.
+        A worker declares `settings` before its first claim, and the first enqueue declares them in
+        the background.
         """
         return AsyncQueue(self, name, data, result, settings)
 
     async def close(self) -> None:
         """Closes the connection. Stop workers first, because unsettled claims are lost."""
-        await to_thread(self._core.runtime.close)
+        await to_thread(self._core.close)
 
     async def __aenter__(self) -> Self:
         return self
@@ -62,7 +64,10 @@ class AsyncQueue(BaseQueue[T, R]):
         data: type[D] | Codec[D] | None = None,
         result: type[S] | Codec[S] | None = None,
     ) -> AsyncQueue[D, S]:
-        """Returns a named task: a view of this queue with its own types and handler."""
+        """Returns a named task: a view of this queue with its own types and handler.
+
+        The handler of the task "*" receives every task that has no handler of its own.
+        """
         return AsyncQueue(self._client, self.name, data, result, self._settings, name)
 
     async def declare(self, settings: QueueSettings | None = None) -> DeclareQueueResponse:
@@ -138,12 +143,15 @@ class AsyncQueue(BaseQueue[T, R]):
         """Stops a batch's dead and cancelled members from holding its callbacks."""
         return await wrap_future(self._submit(partial(self._batches.release, key)))
 
+    @pins_transaction
     async def enqueue_in(
         self, connection: object, data: T, **options: Unpack[EnqueueOptions]
     ) -> str:
         """Stores a message when your transaction commits, without contacting the server.
 
-        `connection` is an asynchronous database connection, or a SQLAlchemy session.
+        `connection` is an asynchronous psycopg connection, an asyncpg connection or pool,
+        or a SQLAlchemy session, connection or engine. A session is flushed first. With an engine,
+        in autocommit mode or in `after_commit`, the message is committed when the call returns.
         Invalid input raises QueueBoxError, and other database errors come from the driver.
 
         Returns the message's reference, which is its idempotency key: yours, or a generated one.
@@ -166,6 +174,7 @@ class AsyncQueue(BaseQueue[T, R]):
         If the handler stored no result, the value is None, or empty for `bytes`. Raises
         MessageFailedError if the message is dead or cancelled, and WaitTimeoutError after
         `timeout`. Without a timeout, an outage that exceeds the client's timeout ends the wait.
+        Raises ResultDroppedError if the message is completed but its result could not be stored.
         """
         encoded = await wrap_future(self._wait(message_id, idempotency_key, timeout))
         result: R = decode_result(self._codecs[1], encoded)

@@ -4,6 +4,7 @@ import asyncio
 import weakref
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from datetime import datetime, timezone
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -22,7 +23,7 @@ from ._batches import Batches, Member, start_requests
 from ._claim import Claim, Outcome
 from ._codecs import Codec, R, T, codec_for, decode_result
 from ._codes import MessageState
-from ._core import Core, dead_reason, message_state
+from ._core import Core, dead_reason, message_state, result_dropped
 from ._endpoint import Endpoint, File
 from ._errors import invalid
 from ._renewer import MAX_BATCH
@@ -31,7 +32,7 @@ from ._schedules import Schedules
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
 from ._transport import Token, Transport, default_token
-from ._values import TASK_ATTRIBUTE, MessageStatus, QueueSettings
+from ._values import ANY_TASK, TASK_ATTRIBUTE, MessageStatus, QueueSettings
 from .v1.producer_service_pb2 import (
     CancelRequest,
     DeclareQueueResponse,
@@ -93,7 +94,7 @@ class BaseClient:
         tracer = Tracer(tracer_provider) if tracer_provider else None
         sql = SqlOptions(sql_schema, sql_dialect)
         self._core = Core(transport, text("worker_id", worker_id or ""), tracer, sql, generate_keys)
-        weakref.finalize(self, runtime.close, wait=False).atexit = False
+        weakref.finalize(self, self._core.close, wait=False).atexit = False
 
 
 class BaseQueue(Generic[T, R]):
@@ -134,6 +135,10 @@ class BaseQueue(Generic[T, R]):
         request = enqueue_request(self.name, self._codecs[0], data, options, path)
         if self._task:
             request.attributes[TASK_ATTRIBUTE] = self._task
+        if request.attributes.get(TASK_ATTRIBUTE) == ANY_TASK:
+            raise invalid(path + "task", 'must not be "*", which only registers a handler')
+        if self._settings:
+            self._core.declarer.add(self.name, self._settings)
         return request
 
     def _declare(self, settings: QueueSettings | None) -> Future[DeclareQueueResponse]:
@@ -147,20 +152,22 @@ class BaseQueue(Generic[T, R]):
 
     def _status(self, r: WaitMessageResponse) -> MessageStatus[R]:
         state = message_state(r.state)
-        result = (
-            decode_result(self._codecs[1], r.result) if state is MessageState.COMPLETED else None
-        )
-        reason = dead_reason(r.dead_reason)
+        has_result = state is MessageState.COMPLETED and not result_dropped(r)
         return MessageStatus(
-            r.message_id,
-            state,
-            r.finished,
-            result,
-            reason,
-            r.reason_code,
-            r.last_error,
-            r.progress,
-            r.replaced_by,
+            id=r.message_id,
+            state=state,
+            finished=r.finished,
+            result=decode_result(self._codecs[1], r.result) if has_result else None,
+            dead_reason=dead_reason(r.dead_reason),
+            reason_code=r.reason_code,
+            last_error=r.last_error,
+            progress=r.progress,
+            replaced_by=r.replaced_by,
+            attempt=r.attempt,
+            create_time=_time(r, "create_time"),
+            claim_time=_time(r, "claim_time"),
+            finish_time=_time(r, "finish_time"),
+            refused=r.refused,
         )
 
     def _enqueue(self, data: T, options: EnqueueOptions) -> Future[EnqueueResponse]:
@@ -225,8 +232,12 @@ class BaseQueue(Generic[T, R]):
 
         return self._submit(claim)
 
-    def _detach(self, claim: Claim, outcome: Outcome) -> Future[Work | None]:
+    def _detach(self, claim: Claim, outcome: Outcome) -> Future[Work]:
         return self._submit(partial(self._core.detach, claim, outcome))
 
     def _save(self, claim: Claim, request: RenewRequest) -> Future[None]:
         return self._submit(partial(self._core.renewer.save, claim, request))
+
+
+def _time(response: Any, name: str) -> datetime | None:
+    return getattr(response, name).ToDatetime(timezone.utc) if response.HasField(name) else None

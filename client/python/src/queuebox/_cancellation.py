@@ -27,6 +27,8 @@ class Cancellation:
         self.cause: Cause | None = None
         self._lock = threading.Lock()
         self._callbacks: list[Callable[[], object]] = []
+        # Tells a worker about the first cause. It must not block.
+        self._observer: Callable[[], object] | None = None
 
     def check(self) -> None:
         """Raises Cancelled if there is a cause. Call it between the steps of a long job."""
@@ -52,6 +54,8 @@ class Cancellation:
         with self._lock:
             if self.cause is None:
                 self.cause = cause
+                if observer := self._observer:
+                    observer()
                 for callback in self._callbacks:
                     with suppress(RuntimeError):  # The subscriber's event loop has been closed.
                         callback()

@@ -62,10 +62,12 @@ class Outcome:
     result: bytes = b""
     follow_ups: Sequence[EnqueueRequest] = ()
     error_type: str = ""
+    result_error: str = ""
+    unhandled_error: str = ""
 
     def size(self) -> int:
         """Estimates the encoded size in bytes."""
-        size = 512 + len(self.result) + min(len(self.error), 2000)
+        size = 512 + len(self.result) + min(len(self.error) + len(self.result_error), 2000)
         return size + sum(f.ByteSize() for f in self.follow_ups) if self.follow_ups else size
 
     def write(self, claim: Claim, item: SettleItem) -> None:
@@ -77,6 +79,10 @@ class Outcome:
             request.follow_ups.extend(self.follow_ups)
         if self.error:
             request.error = sanitize(self.error)
+        if self.result_error:
+            request.result_error = sanitize(self.result_error)
+        if self.unhandled_error:
+            request.unhandled_error = sanitize(self.unhandled_error)
         if self.reason_code:
             request.reason_code = sanitize(self.reason_code, 255)
         if self.delay_ms is not None:

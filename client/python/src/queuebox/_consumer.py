@@ -2,8 +2,8 @@
 
 import asyncio
 import math
-import random
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from time import monotonic
@@ -14,8 +14,8 @@ from ._cancellation import Cause
 from ._claim import Claim, Outcome
 from ._codes import Code, ErrorReason
 from ._enums import Action
-from ._errors import QueueBoxError
-from ._handler import NOT_COMMITTED, Handler, invalid_result, timed_out
+from ._errors import QueueBoxError, unusable
+from ._handler import NOT_COMMITTED, Handler, drop_result, invalid_follow_up, timed_out
 from ._job import Job
 from ._processes import ProcessRunner, pickle_handler
 from ._renewer import MAX_BATCH
@@ -23,7 +23,7 @@ from ._runners import Assignment, TaskRunner, ThreadRunner
 from ._runtime import log
 from ._tracing import end_span
 from ._transport import MAX_WAIT
-from ._values import TASK_ATTRIBUTE
+from ._values import ANY_TASK, TASK_ATTRIBUTE
 
 # A completion whose follow-ups have no room is repeated once a second, this many times (K11).
 _ROOM_RETRIES = 30
@@ -46,9 +46,21 @@ class Registration:
 class Consumer:
     """Except for the constructor and `_report`, every method runs on the client thread."""
 
-    def __init__(self, registration: Registration, loop: asyncio.AbstractEventLoop | None) -> None:
+    def __init__(
+        self,
+        registration: Registration,
+        loop: asyncio.AbstractEventLoop | None,
+        stop_timeout: float,
+        on_stuck: Callable[[QueueBoxError], None],
+    ) -> None:
         self.answered = False
         self.error: QueueBoxError | None = None
+        # Set while no handler of the queue can start.
+        self.stuck: QueueBoxError | None = None
+        self._stop_timeout = stop_timeout
+        self._on_stuck = on_stuck
+        # The jobs that still run a stop timeout after their cancellation.
+        self._stuck_jobs: set[Job[Any]] = set()
         self._handlers, self._shared = registration.handlers, registration.shared
         self._concurrency: int = self._shared.get("concurrency", 1)
         self._warn_after = 0.0
@@ -102,12 +114,33 @@ class Consumer:
         call_later = self._core.runtime.loop.call_later
         self._deadlines[job] = call_later(handler.timeout, self._check_timeout, handler, job)
 
-    async def drain(self, timeout: float) -> None:
+    def _watch(self, handler: Handler, job: Job[Any]) -> None:
+        """Gives a job whose cancellation has been signalled one stop timeout to end."""
+        runner = self._runners[handler]
+        loop_ran = runner.probe() if isinstance(runner, TaskRunner) else lambda: True
+        self._core.runtime.loop.call_later(self._stop_timeout, self._check_stuck, job, loop_ran)
+
+    def _check_stuck(self, job: Job[Any], loop_ran: Callable[[], bool]) -> None:
+        if job not in self._running:
+            return
+        self._stuck_jobs.add(job)
+        # An `async def` handler that blocks its event loop also takes the other slots.
+        if self.stuck or (len(self._stuck_jobs) < self._concurrency and loop_ran()):
+            return
+        ids = ", ".join(sorted(j.id for j in self._stuck_jobs))
+        self.stuck = unusable(
+            f"the worker is stuck: queue {self._queue.name!r} cannot start a handler, because "
+            f"those of messages {ids} still run {self._stop_timeout:g} s after their cancellation"
+        )
+        log.error("%s", self.stuck)
+        self._on_stuck(self.stuck)
+
+    async def drain(self) -> None:
         """Waits for handlers and settlements. It signals at 80% and releases at 90%."""
         loop = self._core.runtime.loop
         timers = (
-            loop.call_later(0.8 * timeout, self._signal_shutdown),
-            loop.call_later(0.9 * timeout, self.close),
+            loop.call_later(0.8 * self._stop_timeout, self._signal_shutdown),
+            loop.call_later(0.9 * self._stop_timeout, self.close),
         )
         while self._deadlines or self._settling:
             await self._change()
@@ -135,7 +168,7 @@ class Consumer:
         if job in self._running:
             log.warning(
                 "%r is still running after its timeout and keeps its slot; "
-                "check job.cancellation in the handler, or use processes=True",
+                "make it stop when it is cancelled, or give its blocking calls a timeout",
                 job,
             )
 
@@ -148,18 +181,23 @@ class Consumer:
         self._changed.clear()
         await self._changed.wait()
 
+    def _handler(self, task: str | None) -> Handler | None:
+        if task:
+            return self._handlers.get(task) or self._handlers.get(ANY_TASK)
+        return self._handlers.get(None)
+
     def _start(self, claims: list[Claim]) -> None:
         batches: dict[ThreadRunner | TaskRunner, list[Assignment]] = {}
+        post = self._core.runtime.post
         for claim in claims:
             if (claim.queue, claim.id) in self._core.running:
                 self._settle(claim, Outcome(Action.RELEASE, delay_ms=1000))
                 continue
             task = claim.message.attributes.get(TASK_ATTRIBUTE)
-            if not (handler := self._handlers.get(task) or self._handlers.get(None)):
-                if monotonic() >= self._warn_after:
-                    self._warn_after = monotonic() + 30
-                    log.warning("releasing task %r of queue %r: no handler", task, claim.queue)
-                self._settle(claim, Outcome(Action.RELEASE, delay_ms=random.randint(5000, 10_000)))
+            if not (handler := self._handler(task)):
+                what = f'task "{task}"' if task else "messages without a task"
+                error = f"no handler for {what}"
+                self._settle(claim, Outcome(Action.RELEASE, unhandled_error=error))
                 continue
             if self._core.tracer:
                 claim.span = self._core.tracer.start_process(claim)
@@ -167,6 +205,7 @@ class Consumer:
             confirm = partial(self._core.runtime.submit, partial(self._core.renewer.confirm, claim))
             job = Job(claim.message, handler.codecs, claim.cancellation, detach, save)
             job._span = claim.span
+            claim.cancellation._observer = partial(post, self._watch, handler, job)
             job._lease = (claim, confirm)
             self._core.running.add((claim.queue, claim.id))
             self._running[job] = claim
@@ -189,7 +228,11 @@ class Consumer:
             if job in self._deadlines:
                 self._decide(job, outcome)
             claim = self._running.pop(job)
+            claim.cancellation._observer = None
             self._core.running.discard((claim.queue, claim.id))
+            if job in self._stuck_jobs:
+                self._stuck_jobs.remove(job)
+                self.stuck = None
         self._changed.set()
 
     def _decide(self, job: Job[Any], outcome: Outcome) -> None:
@@ -200,6 +243,10 @@ class Consumer:
         self._settle(claim, outcome)
 
     def _settle(self, claim: Claim, outcome: Outcome) -> None:
+        if outcome.unhandled_error and monotonic() >= self._warn_after:
+            self._warn_after = monotonic() + 30
+            why = outcome.unhandled_error
+            log.warning("releasing message %s in queue %r: %s", claim.id, claim.queue, why)
         self._settling += 1
         self._submit(claim, outcome, 0)
 
@@ -220,15 +267,28 @@ class Consumer:
         error_type = outcome.error_type
         if error and not (claim.detached and error.reason is ErrorReason.CLAIM_SETTLED):
             error_type = error.reason or error.code
-            log.warning("cannot settle message %s in queue %r: %s", claim.id, claim.queue, error)
             if claim.state == "held" and outcome.action is Action.COMPLETE:
-                outcome = Outcome(Action.RETRY, str(error), error_type=error_type)
-                if error.code in _PERMANENT_CODES or error.reason is ErrorReason.BATCH_CLOSED:
-                    outcome = invalid_result(claim.id, claim.queue, error)
-                self._settle(claim, outcome)
+                self._settle(claim, _after_refusal(claim, outcome, error))
                 return
+            log.warning("cannot settle message %s in queue %r: %s", claim.id, claim.queue, error)
             self._core.renewer.abandon(claim, "the server rejected the settlement")
         elif not error and outcome.error == NOT_COMMITTED:
-            log.warning("message %s in queue %r failed: %s", claim.id, claim.queue, NOT_COMMITTED)
+            log.error("message %s in queue %r failed: %s", claim.id, claim.queue, NOT_COMMITTED)
         if claim.span:
             end_span(claim.span, error_type)
+
+
+def _after_refusal(claim: Claim, completion: Outcome, error: QueueBoxError) -> Outcome:
+    """Returns what to send instead of a completion that the server has refused."""
+    # If gRPC refuses the size of the whole request, the error blames neither part.
+    if (
+        error.code is Code.INVALID_ARGUMENT
+        and completion.result
+        and "follow_ups" not in error.field
+    ):
+        return drop_result(claim.id, claim.queue, completion, error)
+    permanent = error.code in _PERMANENT_CODES or error.reason is ErrorReason.BATCH_CLOSED
+    if permanent and completion.follow_ups:
+        return invalid_follow_up(claim.id, claim.queue, error)
+    log.warning("cannot complete message %s in queue %r: %s", claim.id, claim.queue, error)
+    return Outcome(Action.RETRY, str(error), error_type=error.reason or error.code)

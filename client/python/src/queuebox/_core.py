@@ -15,8 +15,16 @@ from ._arguments import new_key
 from ._batches import split
 from ._claim import Claim, Outcome
 from ._codes import Code, DeadReason, MessageState
+from ._declarer import Declarer, log_differences
 from ._enums import Action
-from ._errors import MessageFailedError, QueueBoxError, WaitTimeoutError, enum_name, unusable
+from ._errors import (
+    MessageFailedError,
+    QueueBoxError,
+    ResultDroppedError,
+    WaitTimeoutError,
+    enum_name,
+    unusable,
+)
 from ._renewer import Renewer
 from ._runtime import log, resolve
 from ._settler import Settler
@@ -32,6 +40,7 @@ from .v1.producer_service_pb2 import (
     EnqueueRequest,
     EnqueueResponse,
     WaitMessageRequest,
+    WaitMessageResponse,
 )
 from .v1.worker_service_pb2 import EMPTY_REASON_QUEUE_UNKNOWN, ClaimRequest, ClaimResponse
 
@@ -49,6 +58,7 @@ class Core:
         self.runtime = transport.runtime
         self._worker_id = worker_id
         self.tracer = tracer
+        self.declarer = Declarer(transport)
         self.renewer = Renewer(transport, lambda: self.worker_id)
         self.settler = Settler(transport, self.renewer, tracer)
         # The queue and ID of each message whose handler is running, in any worker (K8).
@@ -56,6 +66,11 @@ class Core:
         self._sql = sql
         self._generate_keys = generate_keys
         self._unknown_queues: set[str] = set()
+
+    def close(self, *, wait: bool = True) -> None:
+        """Runs on the caller's thread."""
+        self.declarer.close(wait=wait)
+        self.runtime.close(wait=wait)
 
     @cached_property
     def worker_id(self) -> str:
@@ -103,9 +118,7 @@ class Core:
             response, _ = await self.transport.poll("DeclareQueue", request, 0, observe=observe)
         else:
             response = await self.transport.call("DeclareQueue", request)
-        for d in response.differences:
-            difference = f"{d.field} {d.stored}, not the declared {d.declared}"
-            log.warning("queue %r has %s", request.queue, difference)
+        log_differences(request.queue, response)
         return cast(DeclareQueueResponse, response)
 
     def _check_enqueued(self, responses: Sequence[EnqueueResponse], count: int) -> None:
@@ -128,9 +141,17 @@ class Core:
                 "WaitMessage", request, end, max_outage=max_outage, retry_until=end
             )
             state = message_state(response.state)
+            if result_dropped(response):
+                raise ResultDroppedError(
+                    f"message {response.message_id} completed, but its result was dropped: "
+                    f"{response.last_error}",
+                    Code.FAILED_PRECONDITION,
+                )
             if state is MessageState.COMPLETED:
                 return bytes(response.result)
             summary = f"message {response.message_id} is {state}"
+            if response.refused:
+                summary = "the server refused the message"
             if response.replaced_by:
                 summary += f", replaced by message {response.replaced_by}"
             if response.finished:
@@ -212,7 +233,7 @@ class Core:
             raise error
 
     @contextmanager
-    def enqueuing(self, request: EnqueueRequest) -> Iterator[Work | None]:
+    def enqueuing(self, request: EnqueueRequest) -> Iterator[Work]:
         """Surrounds a transactional enqueue. It runs on the caller's thread and makes no call."""
         set_reference(request)
         with self.tracer.sending([request]) if self.tracer else nullcontext():
@@ -238,6 +259,11 @@ class Core:
 
 def message_state(state: int) -> MessageState:
     return MessageState(enum_name(message_pb2.MessageState, state, "MESSAGE_STATE_"))
+
+
+def result_dropped(response: WaitMessageResponse) -> bool:
+    completed = response.state == message_pb2.MESSAGE_STATE_COMPLETED
+    return completed and response.reason_code == "result_dropped"
 
 
 def dead_reason(reason: int) -> DeadReason:

@@ -77,6 +77,10 @@ class MessageFailedError(QueueBoxError):
     reason_code = last_error = replaced_by = ""
 
 
+class ResultDroppedError(QueueBoxError):
+    """The awaited message is completed, but its result could not be stored. Do not repeat it."""
+
+
 class Cancelled(Exception):
     """Raised by `Cancellation.check` after a handler has been asked to stop."""
 

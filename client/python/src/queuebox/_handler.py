@@ -60,6 +60,14 @@ class Snooze(_Settle):
         self._outcome = Outcome(Action.RELEASE, delay_ms=milliseconds("delay", delay))
 
 
+class Unhandled(_Settle):
+    """An integration raises it for a message that another release of the application may handle."""
+
+    def __init__(self, error: str) -> None:
+        super().__init__(error)
+        self._outcome = Outcome(Action.RELEASE, unhandled_error=error)
+
+
 class Handler:
     """A function with its middleware. Neither `run` nor `run_async` raises an exception."""
 
@@ -133,13 +141,21 @@ class Handler:
 
 
 def timed_out(job: Job[Any], timeout: float) -> Outcome:
-    log.warning("%r timed out after %g s", job, timeout)
+    log.error("%r timed out after %g s", job, timeout)
     return Outcome(Action.RETRY, f"handler timed out after {timeout:g} s", error_type="timeout")
 
 
-def invalid_result(message_id: str, queue: str, error: BaseException) -> Outcome:
+def invalid_follow_up(message_id: str, queue: str, error: BaseException) -> Outcome:
     log.error("dead-lettering message %s in queue %r: %s", message_id, queue, error)
-    return Outcome(Action.DEAD_LETTER, str(error), "invalid_result", error_type="invalid_result")
+    code = "invalid_follow_up"
+    return Outcome(Action.DEAD_LETTER, str(error), code, error_type=code)
+
+
+def drop_result(message_id: str, queue: str, completion: Outcome, error: QueueBoxError) -> Outcome:
+    log.warning(
+        "completing message %s in queue %r without its result: %s", message_id, queue, error
+    )
+    return replace(completion, result=b"", result_error=str(error))
 
 
 def _prepare(job: Job[Any]) -> None:
@@ -148,7 +164,7 @@ def _prepare(job: Job[Any]) -> None:
     try:
         _ = job.data
     except QueueBoxError as error:
-        log.warning("dead-lettering %r: %s", job, error)
+        log.error("dead-lettering %r: %s", job, error)
         raise Reject("decode_error", error) from None
 
 
@@ -157,7 +173,10 @@ def _returned(job: Job[Any], result: object) -> Outcome:
         # Only the database knows whether the transaction committed. If it did, the server refuses
         # this Retry. Complete would be wrong, because it would also succeed after a rollback.
         return Outcome(Action.RETRY, NOT_COMMITTED)
-    return job._completion(result)
+    try:
+        return job._completion(result)
+    except QueueBoxError as error:
+        return drop_result(job.id, job.queue, job._completion(None), error)
 
 
 def _raised(job: Job[Any], error: BaseException) -> Outcome:
@@ -165,10 +184,10 @@ def _raised(job: Job[Any], error: BaseException) -> Outcome:
         if error._outcome.action is Action.RELEASE:
             return error._outcome
         return replace(error._outcome, error=explain(error, error._outcome.error))
-    if error is job._invalid_result:
-        return invalid_result(job.id, job.queue, error)
+    if error is job._invalid_follow_up:
+        return invalid_follow_up(job.id, job.queue, error)
     if job.cancellation.cause is Cause.SHUTDOWN:
         return Outcome(Action.RELEASE)
     if job.cancellation.cause is None:
-        log.warning("handler failed for %r", job, exc_info=error)
+        log.error("handler failed for %r", job, exc_info=error)
     return Outcome(Action.RETRY, explain(error), error_type=type(error).__name__)

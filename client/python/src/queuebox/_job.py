@@ -21,6 +21,7 @@ from ._claim import Claim, Outcome
 from ._codecs import Codec, D, JsonCodec, T, codec_for, decode, encode, encode_result
 from ._enums import Action
 from ._errors import ClaimLostError, QueueBoxError, claim_lost, invalid, sanitize, unusable
+from ._pinning import pins_transaction
 from ._runtime import V, block
 from ._statements import Work
 from ._transactions import execute, execute_async, rollback_later
@@ -28,8 +29,7 @@ from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest
 from .v1.worker_service_pb2 import RenewRequest
 
-# The work is None in a test, which runs no SQL.
-Detach = Callable[[Outcome], Future[Work | None]]
+Detach = Callable[[Outcome], Future[Work]]
 Save = Callable[[RenewRequest], Future[None]]
 
 _JSON: JsonCodec[object] = JsonCodec()
@@ -84,7 +84,7 @@ class Job(Generic[T]):
         self._in_transaction = False
         self._rollback: Callable[[], None] = lambda: None
         self._lost = False
-        self._invalid_result: QueueBoxError | None = None
+        self._invalid_follow_up: QueueBoxError | None = None
 
     def __repr__(self) -> str:
         return (
@@ -187,7 +187,11 @@ class Job(Generic[T]):
         """
         if self._in_transaction:
             raise unusable("call follow_up before complete_in, or use enqueue_in")
-        request = self._storable(queue._request, data, options)
+        try:
+            request = queue._request(data, options)
+        except QueueBoxError as error:
+            self._invalid_follow_up = error
+            raise
         if tracer := queue._core.tracer:
             tracer.inject(request)
         self._follow_ups.append(request)
@@ -209,13 +213,14 @@ class Job(Generic[T]):
             finally:
                 self._rollback = rollback_later(connection)
 
+    @pins_transaction
     async def complete_in_async(self, connection: object, result: object = None) -> None:
         """Like `complete_in`, for an asynchronous psycopg or SQLAlchemy connection or session."""
         with self._transaction(result) as work:
             await execute_async(connection, await asyncio.wrap_future(work))
 
     @contextmanager
-    def _transaction(self, result: object) -> Iterator[Future[Work | None]]:
+    def _transaction(self, result: object) -> Iterator[Future[Work]]:
         self._in_transaction = True
         try:
             yield self._detach(self._completion(result))
@@ -236,15 +241,8 @@ class Job(Generic[T]):
         if self.cancellation.cause not in (None, Cause.CANCELLED):
             self.cancellation.check()  # Another worker may already have the message.
 
-    def _storable(self, encode: Callable[..., V], *args: object) -> V:
-        try:
-            return encode(*args)
-        except QueueBoxError as error:
-            self._invalid_result = error
-            raise
-
     def _completion(self, result: object) -> Outcome:
-        encoded = self._storable(encode_result, self._result_codec, result)
+        encoded = encode_result(self._result_codec, result)
         return Outcome(Action.COMPLETE, result=encoded, follow_ups=tuple(self._follow_ups))
 
 

@@ -101,7 +101,7 @@ class ProcessRunner(ThreadRunner):
             return timed_out(job, handler.timeout)
         exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
         text = f"the handler's process exited with status {status}" if exited else describe(error)
-        log.warning("handler failed for %r: %s", job, text)
+        log.error("handler failed for %r: %s", job, text)
         return Outcome(Action.RETRY, text, error_type="crash")
 
     def _discard(self, child: "_Child") -> None:

@@ -1,6 +1,7 @@
 """Runners execute handlers outside the client thread."""
 
 import asyncio
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
@@ -68,6 +69,13 @@ class TaskRunner:
 
     def close(self) -> None:
         pass
+
+    def probe(self) -> Callable[[], bool]:
+        """Returns a function that reports whether the event loop has run since this call."""
+        ran = threading.Event()
+        with suppress(RuntimeError):  # The loop has been closed.
+            self._loop.call_soon_threadsafe(ran.set)
+        return ran.is_set
 
     def _create_tasks(self, assignments: list[Assignment]) -> None:
         for handler, job in assignments:

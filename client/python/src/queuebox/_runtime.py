@@ -78,12 +78,7 @@ class Runtime:
 
     def submit(self, operation: Callable[[], Coroutine[Any, Any, V]]) -> Future[V]:
         """Runs an operation on the client thread, with the caller's context variables."""
-        if self._forked():
-            raise unusable(
-                f"process {Runtime._grpc_pid} used a QueueBox client and then forked, but gRPC "
-                "cannot be used after a fork; make the first call after the fork (in Gunicorn, "
-                'move it out of import time or remove --preload), or use the "spawn" start method'
-            )
+        self.check_process()
         if not threading.main_thread().is_alive():
             start_thread("probe", int)  # If it fails, it does so before gRPC sends the request.
 
@@ -128,6 +123,15 @@ class Runtime:
             self.post(self._stop.set)
             if wait:
                 self._thread.join()
+
+    @staticmethod
+    def check_process() -> None:
+        if Runtime._forked():
+            raise unusable(
+                f"process {Runtime._grpc_pid} used a QueueBox client and then forked, but gRPC "
+                "cannot be used after a fork; make the first call after the fork (in Gunicorn, "
+                'move it out of import time or remove --preload), or use the "spawn" start method'
+            )
 
     @staticmethod
     def _forked() -> bool:

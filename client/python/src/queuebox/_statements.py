@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timezone
 from itertools import count
@@ -109,8 +109,7 @@ class SqlOptions:
 class Statement:
     sql: str
     parameters: tuple[object, ...] = ()
-    # If true, an empty result means that the claim is lost.
-    fenced: bool = False
+    completes: bool = False
 
 
 @dataclass(repr=False)
@@ -125,6 +124,8 @@ class Work:
     parent: Message | None = None
     # Why the claim cannot be completed, if the client already knows.
     error: QueueBoxError | None = None
+    # In a test, this receives the connection, and no statement runs.
+    record: Callable[[Any], None] | None = None
 
     def statements(self, dialect: Dialect, placeholder: str) -> list[Statement]:
         """Returns the statements. In `placeholder`, {} stands for the parameter's number."""
@@ -142,8 +143,7 @@ class Work:
         if self.completion:
             *claim, result = self.completion
             parameters = (*claim, _binary(dialect, result))
-            fenced = dialect in ("mysql", "mssql")
-            statements.insert(0, Statement(sql(_COMPLETE), parameters, fenced))
+            statements.insert(0, Statement(sql(_COMPLETE), parameters, completes=True))
         return statements
 
 

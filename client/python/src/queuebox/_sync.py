@@ -38,13 +38,14 @@ class Client(BaseClient):
 
         `data` and `result` are each a type that JsonCodec supports, a pydantic model, `bytes` or
         a Codec. The default is any JSON value. If `data` is `bytes`, `result` defaults to `bytes`.
-        A worker declares `settings` before its first claim.
+        A worker declares `settings` before its first claim, and the first enqueue declares them in
+        the background.
         """
         return Queue(self, name, data, result, settings)
 
     def close(self) -> None:
         """Closes the connection. Stop workers first, because unsettled claims are lost."""
-        self._core.runtime.close()
+        self._core.close()
 
     def __enter__(self) -> Self:
         return self
@@ -62,7 +63,10 @@ class Queue(BaseQueue[T, R]):
         data: type[D] | Codec[D] | None = None,
         result: type[S] | Codec[S] | None = None,
     ) -> Queue[D, S]:
-        """Returns a named task: a view of this queue with its own types and handler."""
+        """Returns a named task: a view of this queue with its own types and handler.
+
+        The handler of the task "*" receives every task that has no handler of its own.
+        """
         return Queue(self._client, self.name, data, result, self._settings, name)
 
     def declare(self, settings: QueueSettings | None = None) -> DeclareQueueResponse:
@@ -141,7 +145,9 @@ class Queue(BaseQueue[T, R]):
     def enqueue_in(self, connection: object, data: T, **options: Unpack[EnqueueOptions]) -> str:
         """Stores a message when your transaction commits, without contacting the server.
 
-        `connection` is a DB-API, SQLAlchemy or Django connection, or a SQLAlchemy session.
+        `connection` is a DB-API or Django connection,
+        or a SQLAlchemy session, connection or engine. A session is flushed first. With an engine,
+        in autocommit mode or in `after_commit`, the message is committed when the call returns.
         Invalid input raises QueueBoxError, and other database errors come from the driver.
 
         Returns the message's reference, which is its idempotency key: yours, or a generated one.
@@ -164,6 +170,7 @@ class Queue(BaseQueue[T, R]):
         If the handler stored no result, the value is None, or empty for `bytes`. Raises
         MessageFailedError if the message is dead or cancelled, and WaitTimeoutError after
         `timeout`. Without a timeout, an outage that exceeds the client's timeout ends the wait.
+        Raises ResultDroppedError if the message is completed but its result could not be stored.
         """
         encoded = block(self._wait(message_id, idempotency_key, timeout))
         result: R = decode_result(self._codecs[1], encoded)

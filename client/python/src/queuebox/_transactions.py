@@ -2,11 +2,12 @@
 
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
 from typing import Any
 
 from ._errors import claim_lost, invalid
+from ._pinning import CheckedPsycopg, Pinned, is_instance
 from ._statements import LOST, Dialect, Statement, Work, add_remedy, convert_error
 
 # The dialect and placeholder of each driver, by package name.
@@ -44,20 +45,74 @@ _ABORT: dict[Dialect, tuple[str, ...]] = {
 }
 
 _AUTOCOMMIT = "is in autocommit mode; turn it off or begin a transaction"
+_POOL = "is a pool of connections; complete the message in a transaction"
 _SAVEPOINT = (
     "is in a savepoint, whose rollback would let the other writes commit without the completion; "
     "complete the message in the outermost transaction"
 )
 
 
-def execute(connection: Any, work: Work | None) -> None:
-    """Does the work on a DB-API, SQLAlchemy or Django connection, or a SQLAlchemy session."""
-    if not work:
+def execute(connection: Any, work: Work) -> None:
+    """Does the work with a DB-API or Django connection, or with SQLAlchemy."""
+    if is_instance(connection, "sqlalchemy.orm", "scoped_session"):
+        connection = connection()
+    if is_instance(connection, "sqlalchemy.orm", "Session"):
+        _execute_in_session(connection, work)
+    elif is_instance(connection, "sqlalchemy", "Engine"):
+        _execute_alone(connection, work)
+    else:
+        _execute(connection, work)
+
+
+def _execute_in_session(session: Any, work: Work) -> None:
+    def flush() -> None:
+        if not getattr(session, "_flushing", False):  # The caller may be a listener of the flush.
+            session.flush()
+
+    transaction = session.get_nested_transaction() or session.get_transaction()
+    committed = transaction and not transaction.is_active and transaction._state.name == "COMMITTED"
+    if work.completion or not committed:
+        _execute(session.connection(), work, flush)
+    elif transaction.nested:  # after_commit also follows the release of a savepoint.
+        _execute(transaction.parent.connection(None), work)
+    else:
+        # In after_commit, the session refuses statements but still holds its connection. Waiting
+        # for a second one could exhaust the pool.
+        bind = session.get_bind()
+        connection = transaction._connections.get(bind, [bind])[0]
+        if is_instance(connection, "sqlalchemy", "Engine"):
+            _execute_alone(connection, work)
+        elif connection.in_transaction():  # The session has joined an outer transaction.
+            _execute(connection, work)
+        else:
+            with connection.begin():
+                _execute(connection, work)
+
+
+def _execute_alone(engine: Any, work: Work) -> None:
+    if work.completion:
+        raise invalid("connection", _POOL)
+    with nullcontext() if work.record else engine.begin() as connection:
+        _execute(connection, work)
+
+
+def _execute(connection: Any, work: Work, flush: Callable[[], None] = lambda: None) -> None:
+    if work.record:
+        flush()
+        work.record(connection)
         return
     executor = _executor(connection, work.options.dialect)
+    if work.completion:
+        executor.require_transaction()
     try:
         for statement in work.statements(executor.dialect, executor.placeholder):
-            if not executor.run(statement) and statement.fenced:
+            # Pending writes must take their row locks before a message takes its place in the
+            # order. A completion goes first, because its lock protects the claim.
+            if not statement.completes:
+                flush()
+            found = executor.run(statement)
+            # The other databases raise an error for a lost claim.
+            if statement.completes and not found and executor.dialect in ("mysql", "mssql"):
                 raise claim_lost(LOST)
         if work.completion and executor.in_savepoint():  # A lost claim is reported first.
             raise invalid("connection", _SAVEPOINT)
@@ -72,9 +127,9 @@ def execute(connection: Any, work: Work | None) -> None:
 
 def rollback_later(connection: Any) -> Callable[[], None]:
     """Returns a function that rolls back SQLAlchemy's current transaction, if it is still open."""
-    if _is(connection, "sqlalchemy.orm", "scoped_session"):
+    if is_instance(connection, "sqlalchemy.orm", "scoped_session"):
         connection = connection()
-    known = _is(connection, "sqlalchemy.orm", "Session") or _is(
+    known = is_instance(connection, "sqlalchemy.orm", "Session") or is_instance(
         connection, "sqlalchemy", "Connection"
     )
     transaction = known and connection.get_transaction()
@@ -87,21 +142,28 @@ def rollback_later(connection: Any) -> Callable[[], None]:
     return rollback
 
 
-async def execute_async(connection: Any, work: Work | None) -> None:
-    """Does the work on an asyncpg, psycopg or SQLAlchemy connection, or a SQLAlchemy session."""
-    if not work:
-        return
-    if _is(connection, "sqlalchemy.ext.asyncio", "AsyncSession", "async_scoped_session"):
-        connection = await connection.connection()
-    if _is(connection, "sqlalchemy.ext.asyncio", "AsyncConnection"):
+async def execute_async(pinned: Any, work: Work) -> None:
+    """Does the work with asyncpg, psycopg or SQLAlchemy. The first argument is a Pinned."""
+    pinned.check()
+    connection = pinned.connection
+    if is_instance(connection, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection"):
         await connection.run_sync(execute, work)
-    elif _is(connection, "asyncpg", "Connection"):
-        if not connection.is_in_transaction():
+    elif is_instance(connection, "sqlalchemy.ext.asyncio", "AsyncEngine"):
+        from sqlalchemy.util import greenlet_spawn
+
+        await greenlet_spawn(execute, connection.sync_engine, work)
+    elif work.record:
+        work.record(connection)
+    elif is_instance(connection, "asyncpg", "Connection", "Pool"):
+        if work.completion and is_instance(connection, "asyncpg", "Pool"):
+            raise invalid("connection", _POOL)
+        if work.completion and not connection.is_in_transaction():
             raise invalid("connection", _AUTOCOMMIT)
-        await _execute_postgres(connection.execute, "${}", work)
-    elif _is(connection, "psycopg", "AsyncConnection"):
-        _require_transaction(connection)
-        await _execute_postgres(lambda sql, *values: connection.execute(sql, values), "%s", work)
+        await _execute_postgres(pinned, "${}", work)
+    elif is_instance(connection, "psycopg", "AsyncConnection"):
+        if work.completion:
+            _require_transaction(connection)
+        await _execute_postgres(pinned, "%s", work)
     else:
         raise invalid(
             "connection",
@@ -110,13 +172,23 @@ async def execute_async(connection: Any, work: Work | None) -> None:
         )
 
 
-async def _execute_postgres(
-    run: Callable[..., Awaitable[object]], placeholder: str, work: Work
-) -> None:
+async def _execute_postgres(pinned: Pinned, placeholder: str, work: Work) -> None:
+    connection = pinned.connection
+
+    async def run(statement: Statement) -> None:
+        if is_instance(connection, "psycopg", "AsyncConnection"):
+            cursor = connection.cursor_factory(CheckedPsycopg(pinned))
+            await cursor.execute(statement.sql, statement.parameters)
+        else:  # asyncpg has no queue of statements.
+            pinned.check()
+            await connection.execute(statement.sql, *statement.parameters)
+
     try:
         for statement in work.statements("postgres", placeholder):
             with _converting_errors("postgres"):
-                await run(statement.sql, *statement.parameters)
+                await run(statement)
+            if statement.completes:
+                pinned = Pinned(connection)  # The statement may have begun the transaction.
     except Exception as error:
         # Another task's statement has aborted the transaction. An abort would race with the
         # caller's rollback, and could reach the connection's next user.
@@ -124,7 +196,7 @@ async def _execute_postgres(
             raise
         for sql in _ABORT["postgres"] if work.completion else ():
             with suppress(Exception):
-                await run(sql)
+                await run(Statement(sql))
         raise
 
 
@@ -137,8 +209,8 @@ class _Executor:
                 "connection", f"must be a database connection, not {type(connection).__name__}"
             )
         self._connection = connection
-        driver = getattr(connection, "driver_connection", connection)
-        package = _package(driver)
+        self._driver = getattr(connection, "driver_connection", connection)
+        package = _package(self._driver)
         if package in _DRIVERS:
             detected, self.placeholder = _DRIVERS[package]
             self.dialect: Dialect = dialect or detected
@@ -149,7 +221,10 @@ class _Executor:
             raise invalid(
                 "connection", f"is from the unknown driver {package}; set the client's sql_dialect"
             )
-        _require_transaction(driver)
+
+    def require_transaction(self) -> None:
+        """Raises an error if a statement would commit by itself."""
+        _require_transaction(self._driver)
 
     def run(self, statement: Statement) -> bool:
         """Runs a statement. For a procedure, it reports whether a row was returned."""
@@ -188,8 +263,10 @@ class _SqlAlchemyExecutor(_Executor):
         self.placeholder = ":p{} "  # Without the space, a cast would hide the parameter.
         if dialect == "mssql":
             self.placeholder = "?" if owner.dialect.paramstyle == "qmark" else "%s"
+
+    def require_transaction(self) -> None:
         _require_transaction(self._connection.driver_connection)
-        if owner.dialect.driver == "asyncpg":  # Its autocommit mode is in SQLAlchemy's adapter.
+        if self._owner.dialect.driver == "asyncpg":  # SQLAlchemy's adapter has its autocommit mode.
             _require_transaction(self._connection.dbapi_connection)
 
     def run(self, statement: Statement) -> bool:
@@ -223,6 +300,7 @@ class _DjangoExecutor(_Executor):
     def __init__(self, owner: Any, dialect: Dialect | None) -> None:
         self._owner = owner
         owner.validate_no_broken_transaction()
+        owner.close_if_health_check_failed()
         owner.ensure_connection()
         super().__init__(owner.connection, dialect)
 
@@ -242,24 +320,21 @@ class _DjangoExecutor(_Executor):
 
 
 def _executor(connection: Any, dialect: Dialect | None) -> _Executor:
-    if inspect.iscoroutinefunction(getattr(connection, "commit", None)) or _is(
+    if inspect.iscoroutinefunction(getattr(connection, "commit", None)) or is_instance(
         connection, "asyncpg", "Connection"
     ):
         raise invalid("connection", "is asynchronous; use AsyncClient or Job.complete_in_async")
-    if _is(connection, "sqlalchemy.orm", "Session", "scoped_session"):
-        connection = connection.connection()
-    if _is(connection, "sqlalchemy", "Connection"):
+    if is_instance(connection, "sqlalchemy", "Connection"):
         return _SqlAlchemyExecutor(connection, dialect)
-    if _is(connection, "django.db.backends.base.base", "BaseDatabaseWrapper") or _is(
-        connection, "django.utils.connection", "ConnectionProxy"
-    ):
+    if is_django(connection):
         return _DjangoExecutor(connection, dialect)
     return _Executor(connection, dialect)
 
 
-def _is(value: object, module: str, *classes: str) -> bool:
-    """Like isinstance, for the classes of an optional package, which it does not import."""
-    return isinstance(value, tuple(getattr(sys.modules.get(module), c, ()) for c in classes))
+def is_django(connection: object) -> bool:
+    return is_instance(
+        connection, "django.db.backends.base.base", "BaseDatabaseWrapper"
+    ) or is_instance(connection, "django.utils.connection", "ConnectionProxy")
 
 
 @contextmanager

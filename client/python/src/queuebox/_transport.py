@@ -22,6 +22,7 @@ from .v1.producer_service_pb2_grpc import ProducerServiceStub
 from .v1.worker_service_pb2_grpc import WorkerServiceStub
 
 VERSION = "0.1.0"
+USER_AGENT = f"queuebox-python/{VERSION}"
 Token = str | Callable[[], str] | None
 # Receives the transient error of each try, or None once the server has answered.
 Observer = Callable[[QueueBoxError | None], None]
@@ -64,7 +65,7 @@ class Transport:
         self.runtime.check_open()
         if not self._methods:
             # grpc.aio is not used, because its event loops share one poller with the application's.
-            channel = self._channel = self.endpoint.open(f"queuebox-python/{VERSION}")
+            channel = self._channel = self.endpoint.open(USER_AGENT)
             for stub in (AdminServiceStub, ProducerServiceStub, WorkerServiceStub):
                 self._methods.update(vars(stub(channel)))
             self._methods["Check"] = channel.unary_unary(
@@ -72,23 +73,31 @@ class Transport:
             )
         return self._methods[name]
 
-    async def headers(self, timeout: float) -> Headers:
-        callback = self._token
-        if not callable(callback):
+    def fetch_headers(self) -> Headers:
+        """Runs the token callback, if any. It can block, so the client thread must not call it."""
+        if not callable(self._token):
             return self._headers
-        fetched: asyncio.Future[Headers | str] = asyncio.Future()
+        try:
+            return _authorization(self._token())
+        except Exception as error:
+            raise _token_failed(describe(error)) from None
+
+    async def headers(self, timeout: float) -> Headers:
+        if not callable(self._token):
+            return self._headers
+        fetched: asyncio.Future[Headers | QueueBoxError] = asyncio.Future()
 
         def fetch() -> None:
             try:
-                self.runtime.post(resolve, fetched, _authorization(callback()))
-            except Exception as error:
-                self.runtime.post(resolve, fetched, describe(error))
+                self.runtime.post(resolve, fetched, self.fetch_headers())
+            except QueueBoxError as error:
+                self.runtime.post(resolve, fetched, error)
 
         start_thread("token", fetch)
         await asyncio.wait([fetched], timeout=timeout)
-        result = fetched.result() if fetched.done() else "timed out"
-        if isinstance(result, str):
-            raise QueueBoxError(f"the token callback failed: {result}", Code.UNAVAILABLE)
+        result = fetched.result() if fetched.done() else _token_failed("timed out")
+        if isinstance(result, QueueBoxError):
+            raise result
         return result
 
     async def send(
@@ -248,6 +257,10 @@ def default_token() -> Token:
     ):
         raise invalid("QUEUEBOX_TOKEN_FILE", f"must name a readable file with a token, not {path}")
     return Path(path).read_text
+
+
+def _token_failed(why: str) -> QueueBoxError:
+    return QueueBoxError(f"the token callback failed: {why}", Code.UNAVAILABLE)
 
 
 def _authorization(token: object) -> Headers:

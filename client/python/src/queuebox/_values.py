@@ -1,6 +1,7 @@
 """Settings and reports of the public API."""
 
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Generic
 
 from ._arguments import Duration, milliseconds
@@ -11,6 +12,7 @@ from ._errors import QueueBoxError, invalid
 from .v1.producer_service_pb2 import DeclareQueueRequest
 
 TASK_ATTRIBUTE = "queuebox-task"
+ANY_TASK = "*"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,6 +31,9 @@ class QueueSettings:
     max_in_flight_per_group: int | None = None
     max_claims_per_second_per_group: float | None = None
 
+    def __post_init__(self) -> None:
+        self._request("")  # A wrong type must fail here, and not in the first enqueue.
+
     def _request(self, queue: str) -> DeclareQueueRequest:
         request = DeclareQueueRequest(queue=queue)
         for name, value in vars(self).items():
@@ -44,7 +49,10 @@ class QueueSettings:
 
 @dataclass(frozen=True)
 class MessageStatus(Generic[R]):
-    """A message's current state. Only a dead message has a reason, a code and an error."""
+    """A message's current state. `last_error` may be from an earlier attempt.
+
+    If a completed message's result could not be stored, `reason_code` is "result_dropped".
+    """
 
     id: str
     state: MessageState
@@ -57,12 +65,22 @@ class MessageStatus(Generic[R]):
     """The latest text from `Job.report_progress` or `Job.save_checkpoint`."""
     replaced_by: str = ""
     """The ID of the message whose enqueue cancelled this one with `replace_pending`."""
+    attempt: int = 0
+    """The number of attempts so far, including one that is running."""
+    create_time: datetime | None = None
+    claim_time: datetime | None = None
+    """When the latest attempt began."""
+    finish_time: datetime | None = None
+    refused: bool = False
+    """True if the server refused what `enqueue_in` committed. It is DEAD, and has no `id`."""
 
 
 class WorkerState(StrEnum):
     STARTING = "starting"
     RUNNING = "running"
     DISCONNECTED = "disconnected"
+    STUCK = "stuck"
+    """Every handler of a queue is still running a stop timeout after its cancellation."""
     STOPPING = "stopping"
     STOPPED = "stopped"
     FAILED = "failed"
@@ -70,7 +88,7 @@ class WorkerState(StrEnum):
 
 @dataclass(frozen=True)
 class WorkerStatus:
-    """`error` is why the worker is disconnected or has failed. `running` counts its handlers."""
+    """`error` is why the worker is disconnected, stuck or failed. `running` counts its handlers."""
 
     state: WorkerState
     healthy: bool

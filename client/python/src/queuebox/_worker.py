@@ -3,9 +3,12 @@
 import asyncio
 import math
 import multiprocessing
+import os
+import sys
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from inspect import iscoroutinefunction
@@ -26,6 +29,9 @@ from ._runners import HandlerLoop, current_worker
 from ._runtime import log, start_thread
 from ._signals import stop_on_signal
 from ._values import WorkerState, WorkerStatus
+
+# The seconds that a stuck worker's command has for an orderly exit, after its drain.
+_EXIT_TIMEOUT = 2
 
 
 class _Decorator(Protocol[T, R]):
@@ -58,7 +64,8 @@ class BaseWorker:
             middleware: Functions that take a Job and return a context manager, outermost first.
             stop_timeout: The maximum duration of a shutdown. Handlers are signalled at 80% of it,
                 and their messages are released at 90%. Keep it below the time that your process
-                manager allows, which is 10 s for `docker stop`.
+                manager allows, which is 10 s for `docker stop`. A handler that outlasts its
+                cancellation by this time is stuck; see `WorkerState.STUCK`.
             on_failure: Called once, on its own thread, if a permanent error stops the worker.
         """
         if not isinstance(client, BaseClient):
@@ -77,6 +84,7 @@ class BaseWorker:
         self._on_failure = on_failure
         self._failure: QueueBoxError | None = None
         self._consumers: list[Consumer] = []
+        self._owns_process = False
 
     def status(self) -> WorkerStatus:
         """Returns the state for a health check, without blocking. Only RUNNING is healthy."""
@@ -87,6 +95,8 @@ class BaseWorker:
             state = WorkerState.STOPPED
         elif self._stopping.is_set():
             state = WorkerState.STOPPING
+        elif error := next(filter(None, (c.stuck for c in consumers)), None):
+            state = WorkerState.STUCK
         elif error := next(filter(None, (c.error for c in consumers)), None):
             state = WorkerState.DISCONNECTED
         else:
@@ -146,6 +156,21 @@ class BaseWorker:
 
         return register
 
+    def _exit_if_stuck(self) -> None:
+        """Makes a stuck worker fail and end its process. Only a worker command may call it."""
+        self._owns_process = True
+
+    def _on_stuck(self, error: QueueBoxError) -> None:
+        if self._owns_process and self._done and not self._stopping.is_set():
+            self._fail(error)
+            self._stopping.set()
+            start_thread("exit", partial(_force_exit, self._done))
+
+    def _fail(self, error: QueueBoxError) -> None:
+        self._failure = error
+        if self._on_failure:
+            start_thread("failure", partial(copy_context().run, self._on_failure, error))
+
     def _check_stopped(self) -> None:
         if self._done and not self._done.done():
             raise unusable("the worker is running; stop it first")
@@ -159,7 +184,10 @@ class BaseWorker:
                 "a handler process imported a module that starts the worker; "
                 'start it under `if __name__ == "__main__":`'
             )
-        consumers = [Consumer(r, loop) for r in self._registrations.values()]
+        consumers = [
+            Consumer(r, loop, self._stop_timeout, self._on_stuck)
+            for r in self._registrations.values()
+        ]
         self._consumers, self._failure, self._stopping = consumers, None, asyncio.Event()
         self._done = self._core.runtime.submit(lambda: self._serve(consumers))
         return self._done
@@ -191,16 +219,12 @@ class BaseWorker:
                     if not isinstance(error, QueueBoxError):
                         error = QueueBoxError(repr(error), Code.INTERNAL)
                     error.args = (f"queue {name!r}: {error}",)
-                    self._failure = error
                     log.error("worker failed: %s", error)
-                    if self._on_failure:
-                        start_thread(
-                            "failure", partial(copy_context().run, self._on_failure, error)
-                        )
+                    self._fail(error)
             log.info("worker stopping; waiting up to %g s for handlers", self._stop_timeout)
             for task in claiming:
                 task.cancel()
-            draining = [spawn(consumer.drain(self._stop_timeout)) for consumer in consumers]
+            draining = [spawn(consumer.drain()) for consumer in consumers]
             tasks += draining
             await asyncio.wait(claiming + draining, timeout=self._stop_timeout)
             if self._failure:
@@ -231,6 +255,15 @@ class BaseWorker:
             finally:
                 self._stop_pending = False
                 self._request_stop()
+
+
+def _force_exit(drained: Future[None]) -> None:
+    """Ends a process whose stuck handlers keep its event loop or its other threads from ending."""
+    wait([drained])
+    time.sleep(_EXIT_TIMEOUT)
+    with suppress(Exception):
+        sys.stdout.flush()
+    os._exit(1)
 
 
 class Worker(BaseWorker):

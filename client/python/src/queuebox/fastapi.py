@@ -7,10 +7,12 @@ from typing import Any
 from starlette.responses import JSONResponse
 
 from ._errors import QueueBoxError, invalid
+from ._values import WorkerState
 from ._worker import AsyncWorker
 
 __all__ = ["health", "lifespan"]
 
+_SERVING = (WorkerState.STARTING, WorkerState.RUNNING, WorkerState.DISCONNECTED)
 _Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
 
 
@@ -38,14 +40,15 @@ def lifespan(worker: AsyncWorker, within: _Lifespan | None = None) -> _Lifespan:
 
 
 def health(worker: AsyncWorker) -> Callable[[], Awaitable[JSONResponse]]:
-    """Returns a FastAPI endpoint that answers 200 if the worker is healthy, or else 503.
+    """Returns a FastAPI endpoint that answers 503 if the worker is stuck, failed or stopping.
 
+    Without the server it answers 200, because the application can still enqueue through SQL.
     The body has the worker's `state` and the number of `running` handlers.
     """
 
     async def worker_health() -> JSONResponse:
         status = worker.status()
         body = {"state": status.state.value, "running": status.running}
-        return JSONResponse(body, 200 if status.healthy else 503)
+        return JSONResponse(body, 200 if status.state in _SERVING else 503)
 
     return worker_health

@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+import weakref
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timezone
+from functools import partial
 from typing import Any, Generic
 from unittest.mock import patch
 
@@ -19,12 +21,15 @@ from ._cancellation import Cancellation, Cause
 from ._claim import Outcome
 from ._codecs import R, T, decode_result
 from ._enums import Action
-from ._errors import claim_lost, sanitize
+from ._errors import claim_lost, sanitize, unusable
 from ._handler import NOT_COMMITTED, Handler, Middleware
 from ._job import Job, encode_checkpoint
-from ._statements import Work, set_reference
+from ._pinning import is_instance
+from ._statements import SqlOptions, Work, set_reference
+from ._transactions import is_django
+from ._transport import Observer
 from .v1.message_pb2 import Message
-from .v1.producer_service_pb2 import EnqueueRequest, EnqueueResponse
+from .v1.producer_service_pb2 import DeclareQueueResponse, EnqueueRequest, EnqueueResponse
 from .v1.worker_service_pb2 import RenewRequest
 
 __all__ = [
@@ -64,7 +69,11 @@ class HandlerRun(Generic[R]):
 
 @contextmanager
 def record_enqueues(client: BaseClient) -> Iterator[list[Recorded]]:
-    """Records the client's enqueues, including those in transactions, instead of sending them."""
+    """Records the client's enqueues, including those in transactions, instead of sending them.
+
+    The rollback of a SQLAlchemy or Django transaction removes its messages from the list. The
+    client reaches no server: it declares nothing, its workers claim nothing, and other calls fail.
+    """
     recorded: list[Recorded] = []
 
     async def enqueue(request: EnqueueRequest) -> EnqueueResponse:
@@ -74,13 +83,45 @@ def record_enqueues(client: BaseClient) -> Iterator[list[Recorded]]:
     async def batch(requests: list[EnqueueRequest]) -> list[EnqueueResponse]:
         return [await enqueue(request) for request in requests]
 
-    @contextmanager
-    def enqueuing(request: EnqueueRequest) -> Iterator[None]:
-        recorded.append(_record(request))
-        set_reference(request)
-        yield None
+    def discard(message: Recorded) -> None:
+        recorded[:] = [other for other in recorded if other is not message]
 
-    with patch.multiple(client._core, enqueue=enqueue, enqueue_batch=batch, enqueuing=enqueuing):
+    @contextmanager
+    def enqueuing(request: EnqueueRequest) -> Iterator[Work]:
+        message = _record(request)
+
+        def record(connection: object) -> None:
+            recorded.append(message)
+            _on_rollback(connection, partial(discard, message))
+
+        set_reference(request)
+        yield Work(SqlOptions(), [request], record=record)
+
+    async def declare(*_: object) -> DeclareQueueResponse:
+        return DeclareQueueResponse(applied=True)
+
+    async def claim(
+        _queue: str,
+        _count: int,
+        _lease_ms: int,
+        wait: float,
+        _max_outage: float,
+        observe: Observer = lambda _: None,
+    ) -> list[Any]:
+        observe(None)
+        await asyncio.sleep(wait)
+        return []
+
+    async def send(*_: object, **__: object) -> None:
+        raise unusable("the client cannot reach a server while a test records its enqueues")
+
+    core = client._core
+    with (
+        patch.multiple(core, enqueue=enqueue, enqueue_batch=batch, enqueuing=enqueuing),
+        patch.multiple(core, declare=declare, claim=claim),
+        patch.object(core.declarer, "add"),
+        patch.object(core.transport, "send", send),
+    ):
         yield recorded
 
 
@@ -99,12 +140,13 @@ def run_handler(
     """Runs a `def` or `async def` handler on one message, and records the client's enqueues.
 
     The data and the result pass through the queue's codecs. `cause` signals cancellation as the
-    handler starts. `Job.complete_in` runs no SQL, and is assumed to commit. `checkpoint` is what
-    an earlier attempt saved, and `batch_outcome` is what a callback receives.
+    handler starts. `Job.complete_in` runs no SQL, and counts unless SQLAlchemy or Django rolls it
+    back. `checkpoint` is what an earlier attempt saved, and `batch_outcome` is what a callback
+    receives.
     """
-    test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
-    test.resume(checkpoint, batch_outcome)
     with record_enqueues(queue._client) as enqueued:
+        test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
+        test.resume(checkpoint, batch_outcome)
         if test.handler.is_async:
             return test.report(asyncio.run(test.handler.run_async(test.job)), enqueued)
         return test.report(test.handler.run(test.job), enqueued)
@@ -123,9 +165,9 @@ async def run_handler_async(
     **options: Unpack[EnqueueOptions],
 ) -> HandlerRun[R]:
     """Like `run_handler`, but runs an `async def` handler on the current event loop."""
-    test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
-    test.resume(checkpoint, batch_outcome)
     with record_enqueues(queue._client) as enqueued:
+        test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
+        test.resume(checkpoint, batch_outcome)
         return test.report(await asyncio.create_task(test.handler.run_async(test.job)), enqueued)
 
 
@@ -170,10 +212,17 @@ class _Test:
         saved.set_result(None)
         return saved
 
-    def _detach(self, outcome: Outcome) -> Future[Work | None]:
-        self._completion = outcome
-        work: Future[Work | None] = Future()
-        work.set_result(None)
+    def _detach(self, outcome: Outcome) -> Future[Work]:
+        def forget() -> None:
+            self._completion = None
+
+        def record(connection: object) -> None:
+            self._completion = outcome
+            _on_rollback(connection, forget)
+
+        completion = (self.job.queue, self.job.id, "", outcome.result)
+        work: Future[Work] = Future()
+        work.set_result(Work(SqlOptions(), outcome.follow_ups, completion, record=record))
         return work
 
     def report(self, outcome: Outcome, enqueued: list[Recorded]) -> HandlerRun[Any]:
@@ -182,14 +231,54 @@ class _Test:
         return HandlerRun(
             outcome.action,
             decode_result(self.job._result_codec, outcome.result),
-            sanitize(outcome.error),
-            sanitize(outcome.reason_code, 255),
+            sanitize(outcome.error or outcome.result_error or outcome.unhandled_error),
+            "result_dropped" if outcome.result_error else sanitize(outcome.reason_code, 255),
             None if outcome.delay_ms is None else outcome.delay_ms / 1000,
             [_record(request) for request in outcome.follow_ups],
             enqueued,
             self.job.load_checkpoint(),
             self._progress,
         )
+
+
+def _on_rollback(connection: Any, undo: Callable[[], None]) -> None:
+    """Calls `undo` if the current transaction or savepoint rolls back. Drivers do not tell."""
+    if is_instance(connection, "sqlalchemy", "Connection"):
+        _on_sqlalchemy_rollback(connection, undo)
+    elif is_django(connection) and connection.in_atomic_block:
+        # Django has no hook for a rollback, but discards the commit hooks that it makes obsolete.
+        def committed() -> None:
+            discarded.detach()
+
+        discarded = weakref.finalize(committed, undo)
+        connection.on_commit(committed)
+
+
+def _on_sqlalchemy_rollback(connection: Any, undo: Callable[[], None]) -> None:
+    from sqlalchemy import event
+
+    if connection.get_execution_options().get("isolation_level") == "AUTOCOMMIT":
+        return
+    later_savepoints = 0
+    ended = False
+
+    def observe(name: str, *_: object) -> None:
+        nonlocal later_savepoints, ended
+        if ended:
+            return
+        if name == "savepoint":
+            later_savepoints += 1
+        elif name.endswith("_savepoint") and later_savepoints:
+            later_savepoints -= 1
+        elif name != "release_savepoint":
+            ended = True
+            if name != "commit":
+                undo()
+
+    if not connection.in_transaction():
+        connection.begin()  # A statement would have done this.
+    for name in ("savepoint", "release_savepoint", "rollback_savepoint", "commit", "rollback"):
+        event.listen(connection, name, partial(observe, name))
 
 
 def _record(request: EnqueueRequest) -> Recorded:

@@ -110,7 +110,7 @@ def _run(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> object:
             _succeed(result, value)
     except BaseException as error:
         released = isinstance(error, Snooze) or job.cancellation.cause in ("shutdown", "lost")
-        rejected = isinstance(error, Reject) or error is job._invalid_result
+        rejected = isinstance(error, Reject) or error is job._invalid_follow_up
         final = rejected or (final and not released)
         result.errors.append(task_error(type(error), "".join(format_exception(error))))
         raise
