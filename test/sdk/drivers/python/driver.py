@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Coroutine
 from contextlib import nullcontext, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -32,6 +33,7 @@ handles: Object = {}
 client: Any = queuebox.Client("localhost", tls=False, token="")
 worker: Any = None
 database: Object = {}
+context: ContextVar[str | None] = ContextVar("context", default=None)
 
 
 @dataclass
@@ -41,6 +43,7 @@ class Typed:
     total: Decimal | None = None
     paid_at: datetime | None = None
     receipt: bytes | None = None
+    gift: bool = False
 
 
 TYPES: dict[str | None, Any] = {"bytes": bytes, "typed": Typed}
@@ -128,7 +131,7 @@ def traced(carrier: Object) -> Any:
     return trace.use_span(trace.get_current_span(propagate.extract(carrier)))
 
 
-async def connect_database() -> Any:
+async def connect_database(autocommit: bool = False) -> Any:
     options = {key: database[key] for key in ("host", "port", "user", "password")}
     if database["engine"] == "mysql" and ASYNC:
         from sqlalchemy import URL, NullPool
@@ -136,7 +139,9 @@ async def connect_database() -> Any:
 
         options["username"] = options.pop("user")
         url = URL.create("mysql+asyncmy", **options, database=database["name"])
-        return await create_async_engine(url, poolclass=NullPool).connect()
+        level = "AUTOCOMMIT" if autocommit else None
+        return await create_async_engine(url, poolclass=NullPool, isolation_level=level).connect()
+    options["autocommit"] = autocommit
     if database["engine"] == "mysql":
         return __import__("pymysql").connect(**options, database=database["name"])
     psycopg = __import__("psycopg")
@@ -201,6 +206,7 @@ async def handle(echo: bool, isolated: bool, task: str | None, job: queuebox.Job
     event(
         event="started",
         task=task,
+        context=context.get(),
         group_key=job.group_key,
         batch_key=job.batch_key,
         batch_queue=job.batch_queue,
@@ -228,6 +234,8 @@ async def handle(echo: bool, isolated: bool, task: str | None, job: queuebox.Job
                         with suppress(asyncio.CancelledError):
                             await asyncio.Future()
                     event(event="cancelled", cause=job.cancellation.cause)
+                case "set_context":
+                    context.set(step["value"])
                 case "follow_up":
                     target = queue_of(step["queue"], {}, step["message"].get("task"))
                     job.follow_up(target, **arguments(step["message"]))
@@ -276,11 +284,13 @@ async def work(c: Object) -> None:
     )
     for q in c["queues"]:
         for task in [*q.get("tasks", ()), *([] if q.get("tasks_only") else [None])]:
+            options = durations(c, lease="lease_ms", timeout="timeout_ms")
+            options |= durations(q.get("task_timeouts_ms") or {}, timeout=task or "")
             worker.handler(
                 queue_of(q["name"], q, task),
                 concurrency=q["concurrency"],
                 processes=isolated,
-                **durations(c, lease="lease_ms", timeout="timeout_ms"),
+                **options,
             )(partial(handle if ASYNC else handle_sync, q.get("echo", False), isolated, task))
     await done(worker.start() if background else worker.run())
 
@@ -346,12 +356,15 @@ async def execute(c: Object) -> Object:
             batch = await done(queue.enqueue_batch(items))
             return {"results": [{"id": sent.id, "duplicate": sent.duplicate} for sent in batch]}
         case "enqueue_tx":
-            connection = await connect_database()
-            await run_sql(connection, c["sql"])
+            autocommit = c.get("autocommit", False)
+            connection = await connect_database(autocommit)
+            if not autocommit:
+                await run_sql(connection, c["sql"])
             with traced(c):
                 message = arguments(c["message"], c["codec"])
                 reference = await done(queue.enqueue_in(connection, **message))
-            await done(connection.commit() if c["commit"] else connection.rollback())
+            if not autocommit:
+                await done(connection.commit() if c["commit"] else connection.rollback())
             await done(connection.close())
             return {"reference": reference}
         case "wait":
@@ -360,7 +373,11 @@ async def execute(c: Object) -> Object:
             return {"result": printable(result)}
         case "state":
             state = await done(queue.state(c.get("id"), idempotency_key=c.get("key")))
-            return {**vars(state), "result": printable(state.result)}
+            fields = {**vars(state), "result": printable(state.result)}
+            for name in ("create_time", "claim_time", "finish_time"):
+                moment = fields.pop(name)
+                fields[f"{name}_ms"] = moment and round(moment.timestamp() * 1000)
+            return fields
         case "declare":
             declared = await done(queue.declare())
             differences = [
