@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"unicode/utf8"
 
 	"github.com/queuebox/queuebox/client/go/internal/jsoncheck"
 )
@@ -22,13 +20,12 @@ type Codec interface {
 	Unmarshal(data []byte, v any) error
 }
 
-// JSONCodec is the default [Codec]. It follows the rules of encoding/json, but does not escape HTML
-// and returns an error instead of losing information.
+// JSONCodec is the default [Codec]. Unmarshal is that of encoding/json: it ignores unknown fields
+// and leaves missing ones zero, so a release can add a field. To validate payloads, give their
+// type an UnmarshalJSON method or use another codec.
 //
-// Marshal refuses NaN, infinities, invalid UTF-8 and a struct with only unexported fields.
-// Unmarshal refuses invalid UTF-8, a key that differs from an absent field only in "_" or "-", a
-// missing required field, and a null for a value that cannot be nil and is not an optional field.
-// A field is required if it cannot be nil and has a json tag without omitempty or omitzero.
+// Marshal does not escape HTML, and returns an error instead of losing information. It refuses NaN,
+// infinities, invalid UTF-8 and a struct with only unexported fields.
 type JSONCodec struct{}
 
 // ContentType returns "application/json".
@@ -48,15 +45,7 @@ func (JSONCodec) Marshal(v any) ([]byte, error) {
 }
 
 // Unmarshal implements Codec.
-func (JSONCodec) Unmarshal(data []byte, v any) error {
-	if !utf8.Valid(data) {
-		return errors.New("JSON text is not valid UTF-8")
-	}
-	if err := json.Unmarshal(data, v); err != nil {
-		return err
-	}
-	return jsoncheck.Decoded(data, v)
-}
+func (JSONCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
 // RawCodec is a [Codec] that stores a []byte or string unchanged.
 type RawCodec struct{}

@@ -1,10 +1,8 @@
 package queuebox
 
 import (
-	"encoding/json"
 	"math"
 	"math/big"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -12,26 +10,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAMisspelledKeyIsADecodeError(t *testing.T) {
-	var lines []struct{ UnitPrice int }
-	require.NoError(t, JSONCodec{}.Unmarshal([]byte(`[{"unitPrice":5,"other":1}]`), &lines))
-	require.Equal(t, 5, lines[0].UnitPrice)
-	require.ErrorContains(t, JSONCodec{}.Unmarshal([]byte(`[{"unit_price":5}]`), &lines), `"unit_price"`)
-}
-
-func TestAMissingRequiredFieldIsADecodeError(t *testing.T) {
-	var order struct {
-		Price int    `json:"price"`
-		Note  string `json:"note,omitempty"`
-		Gift  *bool  `json:"gift"`
+func TestDecodingFollowsEncodingJSON(t *testing.T) {
+	type order struct {
+		ID   int  `json:"id"`
+		Gift bool `json:"gift"`
 	}
-	require.NoError(t, JSONCodec{}.Unmarshal([]byte(`{"price":0}`), &order))
-	require.ErrorContains(t, JSONCodec{}.Unmarshal([]byte(`{"note":"hi"}`), &order), "$.price is missing")
-	var event struct {
-		Kind string `json:"e"`
-		Time int64  `json:"E"`
+	for _, payload := range []string{`{"id":5}`, `{"id":5,"gift":null}`, `{"id":5,"gi_ft":true,"added":1}`} {
+		var got order
+		require.NoError(t, JSONCodec{}.Unmarshal([]byte(payload), &got))
+		require.Equal(t, order{ID: 5}, got)
 	}
-	require.ErrorContains(t, JSONCodec{}.Unmarshal([]byte(`{"e":"trade"}`), &event), "$.E is missing")
+	require.Error(t, JSONCodec{}.Unmarshal([]byte(`{"id":"five"}`), new(order)))
 }
 
 func TestALossyValueIsAnEncodeError(t *testing.T) {
@@ -41,44 +30,6 @@ func TestALossyValueIsAnEncodeError(t *testing.T) {
 	}
 	_, err := JSONCodec{}.Marshal([]any{struct{}{}, "\uFFFD", time.Unix(0, 0), big.NewInt(5), []big.Int{*big.NewInt(5)}})
 	require.NoError(t, err)
-}
-
-func TestNullIsADecodeErrorWhereItWouldBecomeZero(t *testing.T) {
-	type line struct {
-		Price int `json:"price"`
-	}
-	var order struct {
-		Line  line            `json:"line"`
-		Due   time.Time       `json:"due"`
-		Sizes []int           `json:"sizes"`
-		Note  string          `json:"note,omitempty"`
-		Gift  *line           `json:"gift"`
-		Extra json.RawMessage `json:"extra"`
-	}
-	const valid = `{"line":{"price":1},"due":"2030-01-31T12:00:00Z","sizes":[2],"note":null,"gift":null,"extra":null}`
-	require.NoError(t, JSONCodec{}.Unmarshal([]byte(valid), &order))
-	for path, value := range map[string]string{
-		"$": valid, "$.line": `{"price":1}`, "$.line.price": "1", "$.due": `"2030-01-31T12:00:00Z"`, "$.sizes[0]": "2]",
-	} {
-		null := "null" + strings.Repeat("]", strings.Count(path, "]"))
-		require.ErrorContains(t, JSONCodec{}.Unmarshal([]byte(strings.Replace(valid, value, null, 1)), &order), path+" is null")
-	}
-	require.NoError(t, JSONCodec{}.Unmarshal([]byte("null"), new(*line)))
-	require.NoError(t, JSONCodec{}.Unmarshal([]byte("null"), new(struct{})))
-}
-
-func TestDecodingADeepPayloadDoesNotCopyItAtEachLevel(t *testing.T) {
-	type node struct {
-		Text string
-		Next *node
-	}
-	const depth = 1000
-	data := []byte(strings.Repeat(`{"Next":`, depth) + `{"Text":"` + strings.Repeat("x", 100_000) + `"}` + strings.Repeat("}", depth))
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	require.NoError(t, JSONCodec{}.Unmarshal(data, new(node)))
-	runtime.ReadMemStats(&after)
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(100*len(data)))
 }
 
 // The fields are the rows of docs/reference/payloads.md.

@@ -1,4 +1,4 @@
-// Package jsoncheck finds the information that encoding/json loses without an error.
+// Package jsoncheck finds the information that encoding/json would lose when it encodes a value.
 package jsoncheck
 
 import (
@@ -15,16 +15,15 @@ import (
 
 // field is a struct field as JSON sees it.
 type field struct {
-	name     string
-	index    []int
-	required bool
+	name  string
+	index []int
 }
 
 func fieldsOf(t reflect.Type) (fields []field) {
 	var opaque [][]int // embedded structs whose fields JSON does not promote
 	for _, f := range reflect.VisibleFields(t) {
-		tag, tagged := f.Tag.Lookup("json")
-		name, options, _ := strings.Cut(tag, ",")
+		tag := f.Tag.Get("json")
+		name, _, _ := strings.Cut(tag, ",")
 		if f.Anonymous && name != "" {
 			opaque = append(opaque, f.Index)
 		}
@@ -33,14 +32,9 @@ func fieldsOf(t reflect.Type) (fields []field) {
 		if !f.IsExported() || tag == "-" || promotes || hidden {
 			continue
 		}
-		optional := strings.Contains(options, "omit") || nilable(t.Field(f.Index[0]).Type) || nilable(f.Type)
-		fields = append(fields, field{cmp.Or(name, f.Name), f.Index, tagged && !optional})
+		fields = append(fields, field{cmp.Or(name, f.Name), f.Index})
 	}
 	return fields
-}
-
-func nilable(t reflect.Type) bool {
-	return slices.Contains([]reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Map, reflect.Interface}, t.Kind())
 }
 
 func indirect(t reflect.Type) reflect.Type {
