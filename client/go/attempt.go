@@ -4,13 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"runtime/debug"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
 var (
@@ -38,14 +40,17 @@ func (r *run) attempt(ctx context.Context, h *Handle) {
 		stop := context.AfterFunc(r.settleCtx, func() { cancel(context.Cause(r.settleCtx)) })
 		defer stop()
 	}
+	route := r.routeFor(ctx, h)
+	returned := r.stuck.Watch(ctx, h.message.ID)
 	timedOut := make(chan struct{})
-	timer := time.AfterFunc(r.config.HandlerTimeout, func() {
+	timer := time.AfterFunc(route.timeout, func() {
 		defer close(timedOut)
-		r.timeOut(settleCtx, h)
+		r.timeOut(settleCtx, h, route.timeout)
 	})
 	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
 	// runtime.Goexit (as t.Fatal does).
 	defer func() {
+		returned()
 		if v := recover(); v != nil {
 			text := panicText(v)
 			d = retryDecision(&panicError{text})
@@ -60,36 +65,36 @@ func (r *run) attempt(ctx context.Context, h *Handle) {
 			d.err = ErrHandlerTimeout
 		}
 	}()
-	d = decide(r.handlerFor(ctx, h)(ctx, h))
+	d = decide(route.handler(ctx, h))
 }
 
-// handlerFor returns the handler of the message's task, or else that of the queue. If there is
-// neither, it returns a handler that leaves the message to another worker.
-func (r *run) handlerFor(ctx context.Context, h *Handle) Handler {
-	task := h.message.Attributes[taskAttribute]
-	for _, name := range []string{task, ""} {
-		if handler := r.handlers[name]; handler != nil {
-			return handler
-		}
-	}
-	r.mu.Lock()
-	warn := now().Sub(r.unknownTaskWarned) >= unreachableLogInterval
-	if warn {
-		r.unknownTaskWarned = now()
-	}
-	r.mu.Unlock()
-	if warn {
-		r.logger.WarnContext(ctx, "no handler for the task; releasing its messages", "task", task)
-	}
-	return func(context.Context, *Handle) error { return Snooze(jittered(10*time.Second, 0.5)) }
+// route is the handler of a task, or that of a queue's messages without a task.
+type route struct {
+	handler Handler
+	timeout time.Duration
 }
 
-// timeOut cancels the context of a handler that has exceeded HandlerTimeout. It then asks the
-// server to redeliver the message, without waiting for the handler to return (K10).
-func (r *run) timeOut(ctx context.Context, h *Handle) {
-	cause := fmt.Errorf("%w after %v", ErrHandlerTimeout, r.config.HandlerTimeout)
+// routeFor returns the route of the message. If there is none, it returns one that leaves the
+// message to another worker.
+func (r *run) routeFor(ctx context.Context, h *Handle) route {
+	task := h.message.Task()
+	if found, ok := r.routes[task]; ok {
+		return found
+	}
+	if found, ok := r.routes[AnyTask]; ok && task != "" {
+		return found
+	}
+	err := &unhandledError{task}
+	r.client.warnUnhandled(ctx, r.logger, r.config.Queue, err)
+	return route{handler: func(context.Context, *Handle) error { return err }, timeout: NoTimeout}
+}
+
+// timeOut cancels the context of a handler that has exceeded its timeout. It then asks the server
+// to redeliver the message, without waiting for the handler to return (K10).
+func (r *run) timeOut(ctx context.Context, h *Handle, timeout time.Duration) {
+	cause := fmt.Errorf("%w after %v", ErrHandlerTimeout, timeout)
 	r.logger.WarnContext(ctx, "handler timed out; it occupies a concurrency slot until it returns",
-		"message_id", h.message.ID, "attempt", h.message.Attempt, "timeout", r.config.HandlerTimeout)
+		"message_id", h.message.ID, "attempt", h.message.Attempt, "timeout", timeout)
 	h.cancelHandler(cause)
 	var retry func()
 	retry = func() {
@@ -128,6 +133,8 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 		settled, err = r.complete(ctx, h)
 	case d.outcome == OutcomeDead:
 		settled, err = h.DeadLetter(ctx, d.code, d.text)
+	case d.unhandled:
+		settled, err = h.releaseUnhandled(ctx, d.text)
 	case d.outcome == OutcomeReleased:
 		settled, err = h.Release(ctx, d.delay)
 	case d.plainError && r.handlerCtx.Err() != nil:
@@ -151,11 +158,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 		if !settled.AvailableTime.IsZero() {
 			attributes = append(attributes, "available_time", settled.AvailableTime)
 		}
-		level := slog.LevelWarn
-		if d.code == ReasonCodeInvalidResult {
-			level = slog.LevelError
-		}
-		r.logger.Log(ctx, level, "handler failed", attributes...)
+		r.logger.WarnContext(ctx, "handler failed", attributes...)
 	}
 	if err == nil {
 		return
@@ -165,9 +168,9 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 		return
 	}
 	// The settlement was rejected. Settle differently, so that the message need not wait for its
-	// lease to expire. If the output can never be stored, a retry would only repeat side effects.
-	if result, followUps := h.output(); d.outcome == OutcomeCompleted && len(result)+len(followUps) > 0 && unstorable(err) {
-		_, err = h.DeadLetter(ctx, ReasonCodeInvalidResult, err.Error())
+	// lease to expire. If a follow-up can never be stored, a retry would only repeat side effects.
+	if _, followUps := h.output(); d.outcome == OutcomeCompleted && len(followUps) > 0 && unstorable(err) {
+		_, err = h.DeadLetter(ctx, ReasonCodeInvalidFollowUp, err.Error())
 	} else {
 		_, err = h.Retry(ctx, RetryOptions{Error: err.Error()})
 	}
@@ -179,10 +182,33 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 // A worker repeats a completion whose follow-ups have no room up to roomRetries times (K11).
 const roomRetries, roomPause = 30, time.Second
 
-// complete completes h. While it waits for room for the follow-ups, the lease is renewed.
+// complete completes h. The work has succeeded, so it does without a result that cannot be stored.
 func (r *run) complete(ctx context.Context, h *Handle) (Settled, error) {
+	settled, err := r.completeWhenRoom(ctx, h)
+	if err != nil && blamesResult(h, err) {
+		h.dropResult(err)
+		settled, err = r.completeWhenRoom(ctx, h)
+	}
+	if reason := h.droppedResult(); err == nil && reason != "" {
+		r.logger.WarnContext(ctx, "message completed without its result", "message_id", h.message.ID, "error", reason)
+	}
+	return settled, err
+}
+
+// blamesResult reports whether a completion that failed with err may succeed without its result.
+func blamesResult(h *Handle, err error) bool {
+	result, _ := h.output()
+	e, ok := compat.AsType[*Error](err)
+	if !ok || len(result) == 0 || strings.HasPrefix(e.Field(), "follow_ups[") {
+		return false
+	}
+	return e.Reason == ReasonPayloadTooLarge || e.Code() == codes.InvalidArgument
+}
+
+// completeWhenRoom completes h. While it waits for room for the follow-ups, the lease is renewed.
+func (r *run) completeWhenRoom(ctx context.Context, h *Handle) (Settled, error) {
 	for retries := 0; ; retries++ {
-		settled, err := h.Complete(ctx)
+		settled, err := h.Complete(ctx, func(req *queueboxv1.CompleteRequest) { req.ResultError = h.droppedResult() })
 		var e *Error
 		if !errors.As(err, &e) || !e.noRoom() || retries == roomRetries || h.done() {
 			return settled, err

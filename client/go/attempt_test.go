@@ -50,7 +50,7 @@ func TestK10_TimeoutRetriesAHungHandler(t *testing.T) {
 	for configured, want := range map[time.Duration]time.Duration{0: 30 * time.Minute, time.Minute: time.Minute} {
 		withFake(t, func(t *testing.T, f *fake, c *Client) {
 			f.put(2)
-			w, cause := NewWorker(c, WorkerConfig{HandlerTimeout: time.Second}), error(nil)
+			w, cause := NewWorker(c, WorkerConfig{HandlerTimeout: min(configured, time.Second)}), error(nil)
 			rawQueue(c).Handle(w, func(ctx context.Context, job *Job[string]) (any, error) {
 				if job.ID == "m1" {
 					time.Sleep(time.Hour)
@@ -290,10 +290,10 @@ func TestK7_LateRollbackDoesNotKeepTheLease(t *testing.T) {
 	}
 }
 
-func TestK11_InvalidResultIsDeadLetteredEvenAfterALostResponse(t *testing.T) {
+func TestK11_RefusedResultIsDroppedEvenAfterALostResponse(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		f.onSettle = func(ctx context.Context, n int, method string) (bool, error) {
-			if method != "complete" {
+		f.onSettle = func(ctx context.Context, n int, _ string) (bool, error) {
+			if n == 2 {
 				return true, nil
 			}
 			if n == 0 {
@@ -307,9 +307,10 @@ func TestK11_InvalidResultIsDeadLetteredEvenAfterALostResponse(t *testing.T) {
 		rawQueue(c).Handle(w, func(context.Context, *Job[string]) (any, error) { return "result", nil })
 		runFor(t, time.Hour, w)
 		require.Len(t, f.settlements(), 3)
-		dead := f.seen("dead-letter")[0].req.(*queueboxv1.DeadLetterRequest)
-		require.Equal(t, ReasonCodeInvalidResult, dead.GetReasonCode())
-		require.Contains(t, dead.GetError(), "PAYLOAD_TOO_LARGE")
+		require.Len(t, f.seen("complete"), 3)
+		last := f.seen("complete")[2].req.(*queueboxv1.CompleteRequest)
+		require.Empty(t, last.GetResult())
+		require.Contains(t, last.GetResultError(), "PAYLOAD_TOO_LARGE")
 	})
 }
 

@@ -27,13 +27,14 @@ type Member struct {
 	Queue string
 
 	unencodable *violation
+	settings    *QueueSettings
 }
 
 // Member returns a message for q, to pass to the StartBatch method of any queue. If data cannot be
 // encoded, StartBatch returns the error.
 func (q *Queue[T, R]) Member(data T, opts ...EnqueueOption) Member {
 	m, v := q.encode(data, opts)
-	return Member{NewMessage: m, Queue: q.name, unencodable: v}
+	return Member{NewMessage: m, Queue: q.name, unencodable: v, settings: q.settings}
 }
 
 // StartedBatch is the result of [Queue.StartBatch].
@@ -54,6 +55,7 @@ func (q *Queue[T, R]) StartBatch(ctx context.Context, members []Member, data T, 
 	if v != nil {
 		return StartedBatch{}, v.err("start batch")
 	}
+	q.client.declareInBackground(q.name, q.settings)
 	return q.client.StartBatch(ctx, q.name, members, callback)
 }
 
@@ -71,6 +73,9 @@ func (c *Client) StartBatch(ctx context.Context, queue string, members []Member,
 	requests, v := batchRequests(queue, key, members, &callback)
 	if v != nil {
 		return StartedBatch{}, v.err("start batch")
+	}
+	for i := range members {
+		c.declareInBackground(requests[i].GetQueue(), members[i].settings)
 	}
 	results, err := c.sendBatch(ctx, queue, requests, &callback)
 	if e, ok := compat.AsType[*Error](err); ok {

@@ -28,9 +28,9 @@ const (
 	maxClaim = 1000
 )
 
-// ClaimOptions configures [Client.Claim].
+// ClaimOptions configures [Queue.Claim] and [Client.Claim].
 type ClaimOptions struct {
-	// Queue is the name of the queue. It is required.
+	// Queue is the name of the queue. Client.Claim requires it, and Queue.Claim fills it in.
 	Queue string
 	// Max is the maximum number of messages to return, up to 1000. Zero means 1.
 	Max int

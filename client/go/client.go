@@ -42,6 +42,11 @@ type Client struct {
 	closed   bool
 	renewers map[string]*renewer
 	tasks    sync.WaitGroup
+	// By queue, these maps hold what enqueues and Queue.Claim have declared, and when a message
+	// without a handler was last logged.
+	declarations    map[string]declaration
+	claimSettings   map[string]*QueueSettings
+	unhandledWarned map[string]time.Time
 
 	// The running map has an entry for each message whose handler is running (K8). The entry's
 	// value is normally nil. If the message is delivered again meanwhile, the goroutine with the
@@ -52,6 +57,7 @@ type Client struct {
 
 	settler      *settler
 	keysDisabled bool
+	txRecorder   TxRecorder // nil except in tests
 }
 
 // Dial returns a client for target, which is HOST, HOST:PORT or a gRPC target such as
@@ -113,6 +119,11 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		renewers:       make(map[string]*renewer),
 		running:        make(map[runningKey]chan struct{}),
 		keysDisabled:   s.keysDisabled,
+		txRecorder:     s.txRecorder,
+
+		declarations:    make(map[string]declaration),
+		claimSettings:   make(map[string]*QueueSettings),
+		unhandledWarned: make(map[string]time.Time),
 	}
 	c.settler = newSettler(c)
 	c.start(c.logConnectivity)
@@ -126,6 +137,9 @@ func (c *Client) Conn() grpc.ClientConnInterface { return c.conn }
 // Close stops all renewals and closes the connection. The contexts of unsettled handles are
 // cancelled with cause ErrClosed, and their leases are left to expire. To avoid that, stop all
 // workers before calling Close. Close is idempotent.
+//
+// If an enqueue is still declaring its queue's settings and the server is reachable, Close first
+// waits up to 2 seconds for that.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	if c.closed {
@@ -135,6 +149,7 @@ func (c *Client) Close() error {
 	c.closed = true
 	c.mu.Unlock()
 
+	c.awaitDeclarations()
 	c.cancel(ErrClosed)
 	err := c.conn.Close()
 	c.tasks.Wait()

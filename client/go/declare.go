@@ -2,8 +2,12 @@ package queuebox
 
 import (
 	"context"
+	"reflect"
 	"time"
 
+	"google.golang.org/grpc/connectivity"
+
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -30,6 +34,10 @@ type QueueSettings struct {
 	MaxClaimsPerSecondPerGroup *float64
 }
 
+func (s *QueueSettings) equal(other *QueueSettings) bool {
+	return s == other || reflect.DeepEqual(s, other)
+}
+
 // Declared is the result of [Queue.Declare].
 type Declared struct {
 	// Applied reports that the call created the queue or changed its declaration.
@@ -38,7 +46,9 @@ type Declared struct {
 	Differences []*queueboxv1.SettingDifference
 }
 
-// WithSettings returns a copy of q that a [Worker] declares before its first claim.
+// WithSettings returns a copy of q with settings. A [Worker] and [Queue.Claim] declare them before
+// their first claim. The first enqueue declares them in the background, as [Queue.Declare] does; it
+// neither waits for that nor fails with it.
 func (q *Queue[T, R]) WithSettings(s QueueSettings) *Queue[T, R] {
 	c := *q
 	c.settings = &s
@@ -76,21 +86,110 @@ func (c *Client) declare(ctx context.Context, queue string, s *QueueSettings, de
 	return Declared{resp.GetApplied(), resp.GetDifferences()}, err
 }
 
-// declare declares the run's queue if it has settings, and retries until the error is permanent.
-func (r *run) declare(ctx context.Context) error {
+// declarePersistently declares a queue until that succeeds, fails permanently or ctx is done. It
+// passes the errors that it retries to retrying.
+func (c *Client) declarePersistently(ctx context.Context, queue string, s *QueueSettings, deferToWorkers bool, retrying func(error)) error {
 	pause := retryBackoff{base: 100 * time.Millisecond, limit: 2 * time.Second}
 	var rejected rejections
-	for r.settings != nil {
-		_, err := r.client.declare(ctx, r.config.Queue, r.settings, false)
+	for {
+		_, err := c.declare(ctx, queue, s, deferToWorkers)
 		if err == nil || ctx.Err() != nil {
-			break
+			return err
 		}
 		if isPermanent(err) && (!credentialRejected(err) || !rejected.retry()) {
 			return err
 		}
+		retrying(err)
+		_ = c.sleep(ctx, pause.next(0)) // the next call reports why it ended early
+	}
+}
+
+// declare declares the run's queue if it has settings.
+func (r *run) declare(ctx context.Context) error {
+	if r.settings == nil {
+		return nil
+	}
+	err := r.client.declarePersistently(ctx, r.config.Queue, r.settings, false, func(err error) {
 		r.setConnection(err)
 		r.logger.WarnContext(ctx, "queue declaration failed; retrying", "error", err)
-		_ = r.client.sleep(ctx, pause.next(0)) // the next call reports why it ended early
+	})
+	if ctx.Err() != nil {
+		return nil //nolint:nilerr // a worker that is told to stop has not failed
 	}
-	return nil //nolint:nilerr // a worker that is told to stop has not failed
+	return err
+}
+
+// declareForClaim declares a queue as a worker does, unless an earlier claim has done so.
+func (c *Client) declareForClaim(ctx context.Context, queue string, s *QueueSettings) error {
+	c.mu.Lock()
+	previous := c.claimSettings[queue]
+	c.mu.Unlock()
+	if s == nil || s.equal(previous) {
+		return nil
+	}
+	err := c.declarePersistently(ctx, queue, s, false, func(err error) {
+		c.logger.WarnContext(ctx, "queue declaration failed; retrying", "queue", queue, "error", err)
+	})
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.claimSettings[queue] = s
+	return nil
+}
+
+// declaration is the background declaration of a producer's settings.
+type declaration struct {
+	settings *QueueSettings
+	cancel   context.CancelFunc
+	done     <-chan struct{}
+}
+
+// declareInBackground starts to declare a producer's settings, unless the client has already done
+// so. The client keeps the record, because a program may make a Queue for each enqueue.
+func (c *Client) declareInBackground(queue string, s *QueueSettings) {
+	if c == nil || s == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	previous, ok := c.declarations[queue]
+	if c.closed || s.equal(previous.settings) {
+		return
+	}
+	if ok {
+		previous.cancel()
+	}
+	ctx, cancel := context.WithCancel(c.lifetime)
+	c.declarations[queue] = declaration{settings: s, cancel: cancel, done: ctx.Done()}
+	compat.Go(&c.tasks, func() {
+		defer cancel()
+		err := c.declarePersistently(ctx, queue, s, true, func(err error) {
+			c.logger.DebugContext(ctx, "queue declaration failed; retrying", "queue", queue, "error", err)
+		})
+		if err != nil && ctx.Err() == nil {
+			c.logger.WarnContext(ctx, "cannot declare the queue's settings", "queue", queue, "error", err)
+		}
+	})
+}
+
+// declarationGrace is how long Close waits for background declarations.
+const declarationGrace = 2 * time.Second
+
+// awaitDeclarations lets the settings of a short program apply. It gives up when the connection
+// fails. The client must be closed, so that c.declarations no longer changes.
+func (c *Client) awaitDeclarations() {
+	ctx, cancel := context.WithTimeout(c.lifetime, declarationGrace)
+	defer cancel()
+	compat.Go(&c.tasks, func() {
+		defer cancel()
+		for _, d := range c.declarations {
+			<-d.done
+		}
+	})
+	state := c.conn.GetState()
+	for state != connectivity.TransientFailure && c.conn.WaitForStateChange(ctx, state) {
+		state = c.conn.GetState()
+	}
 }

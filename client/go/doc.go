@@ -2,25 +2,30 @@
 // database or in MongoDB.
 //
 // A [Queue] binds a queue name to a payload type and a result type. Producers enqueue to it, and a
-// [Worker] runs its handler:
+// consumer claims its messages. Each claim is a [Handle]:
 //
 //	client, err := queuebox.Dial("") // QUEUEBOX_SERVER, or 127.0.0.1:7420
-//	greetings := queuebox.NewQueue[string, string](client, "greetings")
-//	sent, err := greetings.Enqueue(ctx, "Ada")
+//	mail := queuebox.NewQueue[string, any](client, "mail")
+//	sent, err := mail.Enqueue(ctx, "ada@example.com")
+//
+//	jobs, err := mail.Claim(ctx, queuebox.ClaimOptions{Wait: queuebox.WaitForever})
+//	h := jobs[0].Handle                   // renews the lease in the background
+//	err = send(h.Context(), jobs[0].Data) // the context ends if the lease is lost
+//	_, err = h.Complete(ctx)              // fails with ErrClaimLost if it was
+//
+// To settle a message is to complete, retry, dead-letter or release it. A [Worker] claims and
+// settles for you, and adds concurrency, timeouts and graceful shutdown:
 //
 //	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Concurrency: 8})
-//	greetings.Handle(worker, func(ctx context.Context, job *queuebox.Job[string]) (string, error) {
-//		return "Hello, " + job.Data, nil
+//	mail.Handle(worker, func(ctx context.Context, job *queuebox.Job[string]) (any, error) {
+//		return nil, send(ctx, job.Data)
 //	})
 //	err = worker.Run(ctx)
 //
 // [Queue.Wait] returns the result to the producer. [NewTask] puts several kinds of message on one
 // queue, and [Worker.Status] serves health checks. [Handler] describes errors, timeouts and
-// cancellation. Package queueboxtest runs handlers in unit tests.
-//
-// The typed API is built on [Client.Enqueue], [Client.Claim] and [Handle], which work with bytes.
-// Use them directly if you need to control when messages are claimed and settled. To settle a
-// message is to complete, retry, dead-letter or release it.
+// cancellation. Package queueboxtest runs handlers in unit tests. [Client.Enqueue] and
+// [Client.Claim] work with bytes.
 //
 // # Flow control
 //

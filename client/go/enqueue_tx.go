@@ -8,21 +8,40 @@ import (
 	"log/slog"
 	"slices"
 	"time"
+
+	"github.com/queuebox/queuebox/client/go/internal/faketx"
 )
 
-// Tx is an open transaction in the database that stores the queues. The Wrap functions of packages
-// pgxtx, sqltx and mongotx return one.
+// Tx is an open transaction in the database that stores the queues, or a pool or connection without
+// one. The Wrap functions of packages pgxtx, sqltx, gormtx and mongotx return a Tx.
 type Tx interface {
 	// Insert writes messages in the transaction. Each message is valid and has an IdempotencyKey.
 	Insert(ctx context.Context, queue string, ms []NewMessage) error
 }
 
-// EnqueueTx encodes data and adds it to the queue if tx commits. It does not contact the server.
+// TxRecorder takes the place of QueueBox's tables in a test. Package queueboxtest implements it.
+type TxRecorder interface {
+	// Record is called instead of tx.Insert.
+	Record(ctx context.Context, tx Tx, queue string, ms []NewMessage) error
+}
+
+// WithTxRecorder passes the messages of [Queue.EnqueueTx] to r. It exists for package queueboxtest.
+func WithTxRecorder(r TxRecorder) Option {
+	return func(s *settings) { s.txRecorder = r }
+}
+
+// EnqueueTx encodes data and adds it to the queue if tx commits. It needs no server.
 // The result identifies the message in calls to Wait and Cancel. See the function [EnqueueTx].
 func (q *Queue[T, R]) EnqueueTx(ctx context.Context, tx Tx, data T, opts ...EnqueueOption) (Target, error) {
 	m, err := q.Encode(data, opts...)
 	if err != nil {
 		return Target{}, err
+	}
+	if q.client != nil && q.client.txRecorder != nil {
+		ctx = faketx.With(ctx, q.client.txRecorder)
+	}
+	if faketx.From(ctx) == nil { // a test must not reach a real server
+		q.client.declareInBackground(q.name, q.settings)
 	}
 	targets, err := EnqueueTx(ctx, tx, q.client.Tracer(), q.name, m)
 	if err != nil {
@@ -34,6 +53,9 @@ func (q *Queue[T, R]) EnqueueTx(ctx context.Context, tx Tx, data T, opts ...Enqu
 // EnqueueTx adds messages to a queue if tx commits. Most programs call it through [Queue.EnqueueTx]
 // or the Enqueue function of package pgxtx, sqltx or mongotx. If tracer is not nil, the messages
 // carry the trace context of ctx.
+//
+// If tx wraps a pool or a connection without a transaction, the messages are committed when
+// EnqueueTx returns.
 //
 // No server has to be running, and the queue need not exist. After the commit, a server creates the
 // queue if necessary and checks idempotency keys. It drops a duplicate, and dead-letters a message
@@ -69,7 +91,12 @@ func EnqueueTx(ctx context.Context, tx Tx, tracer Tracer, queue string, ms ...Ne
 		}
 		targets = append(targets, Target{IdempotencyKey: m.IdempotencyKey})
 	}
-	if err := tx.Insert(ctx, queue, ms); err != nil {
+	if recorder, ok := faketx.From(ctx).(TxRecorder); ok {
+		err = recorder.Record(ctx, tx, queue, ms)
+	} else {
+		err = tx.Insert(ctx, queue, ms)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return targets, nil

@@ -72,6 +72,9 @@ var (
 	// transaction cannot be confirmed. If the settlement was not committed, the message is
 	// redelivered.
 	ErrOutcomeUnknown = errors.New("queuebox: settlement outcome unknown")
+	// ErrResultDropped means that a message was completed, but its result could not be stored. Do
+	// not repeat the work. [Queue.Wait] returns it.
+	ErrResultDropped = errors.New("queuebox: the work completed, but its result was dropped")
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("queuebox: client closed")
 	// ErrStopped means that a handler was still running when its worker's shutdown grace period

@@ -3,7 +3,9 @@
 package queuebox_test
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
@@ -30,10 +32,40 @@ func greet(_ context.Context, job *queuebox.Job[string]) (string, error) {
 	return "Hello, " + job.Data, nil
 }
 
-func sendMail(context.Context, *queuebox.Message) error { return nil }
+func sendMail(context.Context, string) error { return nil }
 
-// This example enqueues a message and runs a worker until the process is interrupted.
+// This example claims a message, works on it while the handle renews the lease, and completes it.
 func Example() {
+	client, err := queuebox.Dial("") // QUEUEBOX_SERVER, or 127.0.0.1:7420
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer func() { _ = client.Close() }()
+	mail := queuebox.NewQueue[string, any](client, "mail")
+
+	jobs, err := mail.Claim(ctx, queuebox.ClaimOptions{Wait: queuebox.WaitForever})
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	job := jobs[0]
+	h := job.Handle // renews the lease until the message is settled
+
+	err = sendMail(h.Context(), job.Data) // the context ends if the lease is lost
+	if err == nil {
+		_, err = h.Complete(ctx)
+	} else {
+		_, err = h.Retry(ctx, queuebox.RetryOptions{Error: err.Error()})
+	}
+	if errors.Is(err, queuebox.ErrClaimLost) {
+		log.Print("the lease was lost; another worker may have the message")
+	} else if err != nil {
+		log.Print(err)
+	}
+}
+
+// A worker claims and settles for you. This one runs until the process is interrupted.
+func ExampleWorker() {
 	client, err := queuebox.Dial("") // QUEUEBOX_SERVER, or 127.0.0.1:7420
 	if err != nil {
 		log.Fatal(err)
@@ -128,6 +160,23 @@ func ExampleQueue_WithCodec() {
 	// Output: <p>Hello</p> text/html
 }
 
+// strictJSON refuses the fields that the payload's type lacks.
+type strictJSON struct{ queuebox.JSONCodec }
+
+func (strictJSON) Unmarshal(data []byte, v any) error {
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.DisallowUnknownFields()
+	return decoder.Decode(v)
+}
+
+// A codec can validate payloads. The worker dead-letters those that it refuses.
+func ExampleQueue_WithCodec_strict() {
+	type Order struct{ ID int }
+	orders := queuebox.NewQueue[Order, any](client, "orders").WithCodec(strictJSON{})
+	fmt.Println(orders.Codec().Unmarshal([]byte(`{"ID": 17, "Gift": true}`), new(Order)))
+	// Output: json: unknown field "Gift"
+}
+
 func ExampleQueue_Call() {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	greeting, err := greetings.Call(ctx, "Ada")
@@ -179,7 +228,7 @@ func ExampleClient_Claim() {
 		log.Fatal(err)
 	}
 	for _, h := range handles {
-		if err = sendMail(h.Context(), h.Message()); err == nil {
+		if err = sendMail(h.Context(), string(h.Message().Payload)); err == nil {
 			_, err = h.Complete(ctx)
 		} else {
 			_, err = h.Retry(ctx, queuebox.RetryOptions{Error: err.Error()})

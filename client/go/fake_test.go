@@ -68,6 +68,7 @@ type fake struct {
 	onSettle func(ctx context.Context, n int, method string) (write bool, err error)
 	// onBatch overrides the response to a whole BatchSettle.
 	onBatch   func(ctx context.Context, n int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error)
+	onDeclare func(ctx context.Context, n int) error
 	onEnqueue func(ctx context.Context, n int, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error)
 }
 
@@ -348,6 +349,14 @@ func (f *fake) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRequest) (*qu
 		}
 	}
 	return &queueboxv1.EnqueueResponse{MessageId: "m1"}, nil
+}
+
+func (f *fake) DeclareQueue(ctx context.Context, req *queueboxv1.DeclareQueueRequest) (*queueboxv1.DeclareQueueResponse, error) {
+	n := f.record("declare", req)
+	if f.onDeclare != nil {
+		return &queueboxv1.DeclareQueueResponse{}, f.onDeclare(ctx, n)
+	}
+	return &queueboxv1.DeclareQueueResponse{}, nil
 }
 
 // BatchEnqueue passes each message to onEnqueue, with the number of earlier BatchEnqueue calls.

@@ -26,7 +26,9 @@ const (
 )
 
 // Handle is a claim on one message. It renews its lease automatically until the caller settles it
-// with exactly one of Complete, Retry, DeadLetter and Release. It is safe for concurrent use.
+// with exactly one of Complete, Retry, DeadLetter and Release. If the lease is lost first,
+// [Handle.Context] is cancelled and those methods fail with [ErrClaimLost]. A Handle is safe for
+// concurrent use.
 type Handle struct {
 	// The message field is for this package's own use. Handle.Message returns messageCopy, so that
 	// changes made by the application cannot affect renewals and settlements.
@@ -74,6 +76,8 @@ type Handle struct {
 	// result and followUps are sent to the server if the message is completed.
 	result    []byte
 	followUps []FollowUp
+	// resultError, if not empty, is why the worker completes the message without a result.
+	resultError string
 	// checkpoint is the latest one that this claim saved. It is nil until then, and empty if cleared.
 	checkpoint []byte
 	// detached reports that Detach has succeeded, which means that the application began to settle
@@ -315,8 +319,24 @@ func (h *Handle) setResult(result []byte) error {
 	err := h.checkHeld("set result")
 	if err == nil {
 		h.result = result
+		h.resultError = ""
 	}
 	return err
+}
+
+// dropResult makes a later completion report why it has no result.
+func (h *Handle) dropResult(cause error) {
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	h.result = nil
+	h.resultError = wireText(cause.Error())
+}
+
+// droppedResult returns the text that dropResult recorded, if any.
+func (h *Handle) droppedResult() string {
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	return h.resultError
 }
 
 func (h *Handle) addFollowUp(f FollowUp) error {

@@ -109,6 +109,8 @@ type decision struct {
 	delay      time.Duration
 	// plainError reports that the handler's error did not come from RetryAfter, Reject or Snooze.
 	plainError bool
+	// unhandled reports that the worker has no handler for the message.
+	unhandled bool
 	// err is the error to record in the handler's span.
 	err error
 }
@@ -127,6 +129,8 @@ func decide(err error) decision {
 		d.delay = retry.delay
 	} else if snooze, ok := compat.AsType[*snoozeError](err); ok {
 		d = decision{outcome: OutcomeReleased, delay: snooze.delay}
+	} else if unhandled, ok := compat.AsType[*unhandledError](err); ok {
+		d = decision{outcome: OutcomeReleased, text: unhandled.Error(), unhandled: true}
 	} else {
 		d.plainError = true
 	}

@@ -10,11 +10,15 @@ import (
 // could not be decoded.
 const ReasonCodeDecodeError = "decode_error"
 
-// ReasonCodeInvalidResult is the reason code of a message whose handler succeeded, but whose result
-// or follow-ups can never be stored.
-const ReasonCodeInvalidResult = "invalid_result"
+// ReasonCodeInvalidFollowUp is the reason code of a message that was dead-lettered because its
+// handler succeeded with a follow-up that can never be stored.
+const ReasonCodeInvalidFollowUp = "invalid_follow_up"
 
-// Job is one delivery of a message to a [JobHandler].
+// ReasonCodeResultDropped is the reason code of a message that was completed without its handler's
+// result, because that could not be stored.
+const ReasonCodeResultDropped = "result_dropped"
+
+// Job is one delivery of a message, to a [JobHandler] or from [Queue.Claim].
 type Job[T any] struct {
 	*Message
 
@@ -29,15 +33,20 @@ type Job[T any] struct {
 // nothing is stored for a nil result. Errors, panics and ctx are treated as for a [Handler].
 //
 // If the payload cannot be decoded, the worker dead-letters the message with
-// [ReasonCodeDecodeError] and does not call the handler. If the result or a follow-up can never be
-// stored, the worker dead-letters the message with [ReasonCodeInvalidResult].
+// [ReasonCodeDecodeError] and does not call the handler. If the result cannot be encoded or is too
+// large, the worker logs a warning and completes the message without it; see [ErrResultDropped]. If
+// a follow-up can never be stored, the worker dead-letters the message with
+// [ReasonCodeInvalidFollowUp].
 type JobHandler[T, R any] func(ctx context.Context, job *Job[T]) (R, error)
 
 // Handle registers the queue's handler with w. It must be called before [Worker.Run]. If the
-// handler is nil or an option is invalid, Run returns an error. The options override the worker's
-// configuration for this queue, including all of its tasks.
+// handler is nil or an option is invalid, Run returns an error. So it does if the queue's tasks
+// disagree about its concurrency, lease or settings.
 func (q *Queue[T, R]) Handle(w *Worker, handler JobHandler[T, R], opts ...HandlerOption) {
-	s := subscription{queue: q.name, task: q.task, settings: q.settings, options: opts}
+	s := subscription{queue: q.name, task: q.task, settings: q.settings}
+	for _, o := range opts {
+		o(&s.options)
+	}
 	if handler != nil {
 		s.handler = q.decoding(handler)
 	}
@@ -47,8 +56,8 @@ func (q *Queue[T, R]) Handle(w *Worker, handler JobHandler[T, R], opts ...Handle
 // decoding returns a Handler that decodes the payload, calls handler and sets the result.
 func (q *Queue[T, R]) decoding(handler JobHandler[T, R]) Handler {
 	return func(ctx context.Context, h *Handle) error {
-		job := &Job[T]{Message: h.Message(), Handle: h}
-		if err := q.codec.Unmarshal(job.Payload, &job.Data); err != nil {
+		job, err := q.decode(h)
+		if err != nil {
 			return Reject(ReasonCodeDecodeError, err)
 		}
 		result, err := handler(ctx, job)
@@ -56,10 +65,16 @@ func (q *Queue[T, R]) decoding(handler JobHandler[T, R]) Handler {
 			return err
 		}
 		if err := q.SetResult(h, result); errors.Is(err, ErrInvalidArgument) {
-			return Reject(ReasonCodeInvalidResult, err)
+			h.dropResult(err)
 		}
 		return nil // any other error means that the claim has ended or is already being settled
 	}
+}
+
+func (q *Queue[T, R]) decode(h *Handle) (*Job[T], error) {
+	job := &Job[T]{Message: h.Message(), Handle: h}
+	err := q.codec.Unmarshal(job.Payload, &job.Data)
+	return job, err
 }
 
 // SetResult sets the result to store when h is completed. A handler normally returns its result
@@ -95,6 +110,7 @@ func (q *Queue[T, R]) FollowUp(h *Handle, data T, opts ...EnqueueOption) error {
 	if err := m.Validate(q.name); err != nil {
 		return err
 	}
+	h.renewer.client.declareInBackground(q.name, q.settings)
 	return h.addFollowUp(FollowUp{NewMessage: m, Queue: q.name})
 }
 

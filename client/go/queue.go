@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -32,19 +33,6 @@ func (q *Queue[T, R]) WithCodec(codec Codec) *Queue[T, R] {
 	return &c
 }
 
-// taskAttribute is the attribute that holds the name of a message's task.
-const taskAttribute = "queuebox-task"
-
-// NewTask returns a named kind of message on q, with its own payload and result types. It is used
-// like a queue. The handlers of a queue's tasks share one concurrency limit.
-//
-// A handler on q itself receives the messages that match no task. If there is none, a worker
-// releases such messages for 5 to 10 seconds without using an attempt, so that a worker with newer
-// code can take them.
-func NewTask[T, R, QT, QR any](q *Queue[QT, QR], name string) *Queue[T, R] {
-	return &Queue[T, R]{client: q.client, name: q.name, codec: q.codec, task: name, settings: q.settings}
-}
-
 // Name returns the queue's name.
 func (q *Queue[T, R]) Name() string { return q.name }
 
@@ -57,6 +45,7 @@ func (q *Queue[T, R]) Enqueue(ctx context.Context, data T, opts ...EnqueueOption
 	if err != nil {
 		return Enqueued{}, err
 	}
+	q.client.declareInBackground(q.name, q.settings)
 	return q.client.Enqueue(ctx, q.name, m)
 }
 
@@ -76,6 +65,7 @@ func (q *Queue[T, R]) EnqueueBatch(ctx context.Context, items []Item[T]) ([]Enqu
 			return nil, v.in("requests", i).err("batch enqueue")
 		}
 	}
+	q.client.declareInBackground(q.name, q.settings)
 	return q.client.EnqueueBatch(ctx, q.name, ms)
 }
 
@@ -104,6 +94,9 @@ func (q *Queue[T, R]) encode(data T, opts []EnqueueOption) (NewMessage, *violati
 		attributes[taskAttribute] = q.task
 		m.Attributes = attributes
 	}
+	if m.Attributes[taskAttribute] == AnyTask {
+		return NewMessage{}, invalid("task", "is %q, which only registers a handler; enqueue a named task", AnyTask)
+	}
 	return m, nil
 }
 
@@ -119,7 +112,8 @@ func (q *Queue[T, R]) Call(ctx context.Context, data T, opts ...EnqueueOption) (
 
 // Wait blocks until a message is completed, dead-lettered or cancelled. For a completed message, it
 // returns the result, or the zero R if the handler stored none. For a dead-lettered or cancelled
-// message, it returns a [*NotCompletedError]. See [Client.Wait] for other errors.
+// message, it returns a [*NotCompletedError]. If the worker could not store the result, the error
+// matches [ErrResultDropped]. See [Client.Wait] for other errors.
 func (q *Queue[T, R]) Wait(ctx context.Context, target Target) (result R, err error) {
 	done, err := q.client.Wait(ctx, q.name, target)
 	switch {
@@ -127,6 +121,8 @@ func (q *Queue[T, R]) Wait(ctx context.Context, target Target) (result R, err er
 		return result, err
 	case done.State != StateCompleted:
 		return result, &NotCompletedError{done}
+	case done.ReasonCode == ReasonCodeResultDropped:
+		return result, fmt.Errorf("%w: message %s: %s", ErrResultDropped, done.MessageID, done.LastError)
 	}
 	return q.decodeResult("wait", &done)
 }
@@ -148,8 +144,16 @@ type MessageState[R any] struct {
 	Finished bool
 	// Result is the result of a completed message.
 	Result R
-	// DeadReason, ReasonCode and LastError are set only for a dead message.
+	// DeadReason, ReasonCode and LastError are as in [Finished]. An unfinished message has the error
+	// of its latest failed attempt.
 	DeadReason, ReasonCode, LastError string
+	// Refused is as in [Finished].
+	Refused bool
+	// Attempt is the number of attempts so far, including one that is running.
+	Attempt int32
+	// CreateTime, ClaimTime and FinishTime are when the message was enqueued, most recently claimed
+	// and finished. Each is zero until then.
+	CreateTime, ClaimTime, FinishTime time.Time
 	// Progress is the latest text from [Job.ReportProgress] or [Job.SaveCheckpoint].
 	Progress string
 	// ReplacedBy is the ID of the message whose enqueue cancelled this one with ReplacePending.
@@ -170,7 +174,20 @@ func (q *Queue[T, R]) State(ctx context.Context, target Target) (MessageState[R]
 	f := finishedOf(resp)
 	result, err := q.decodeResult("state", &f)
 	return MessageState[R]{
-		f.MessageID, f.State, resp.GetFinished(), result, f.DeadReason, f.ReasonCode, f.LastError, resp.GetProgress(), f.ReplacedBy,
+		MessageID:  f.MessageID,
+		State:      f.State,
+		Finished:   resp.GetFinished(),
+		Result:     result,
+		DeadReason: f.DeadReason,
+		ReasonCode: f.ReasonCode,
+		LastError:  f.LastError,
+		Refused:    f.Refused,
+		Attempt:    resp.GetAttempt(),
+		CreateTime: timeOf(resp.GetCreateTime()),
+		ClaimTime:  timeOf(resp.GetClaimTime()),
+		FinishTime: timeOf(resp.GetFinishTime()),
+		Progress:   resp.GetProgress(),
+		ReplacedBy: f.ReplacedBy,
 	}, err
 }
 
@@ -186,6 +203,9 @@ type NotCompletedError struct{ Finished }
 // Error returns the message's state and the reason for it, if known.
 func (e *NotCompletedError) Error() string {
 	parts := []string{fmt.Sprintf("queuebox: message %s is %s", e.MessageID, e.State)}
+	if e.Refused {
+		parts[0] = "queuebox: the message was committed but not accepted"
+	}
 	for _, detail := range []string{e.DeadReason, e.ReasonCode, e.LastError} {
 		if detail != "" {
 			parts = append(parts, detail)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/stuck"
 )
 
 const (
@@ -31,8 +32,9 @@ type run struct {
 	client *Client
 	config WorkerConfig
 	logger *slog.Logger
-	// handlers holds the handler of each task, and that of the queue under the empty name.
-	handlers map[string]Handler
+	// routes holds the route of each task, and that of the queue under the empty name.
+	routes   map[string]route
+	stuck    *stuck.Detector
 	settings *QueueSettings
 	// renewer renews the leases of the messages that arrive on the worker's Work stream.
 	renewer *renewer
@@ -50,11 +52,10 @@ type run struct {
 	handlerCtx       context.Context //nolint:containedctx // outlives the caller's context during shutdown
 	cancelHandlerCtx context.CancelCauseFunc
 
-	mu                sync.Mutex
-	handlerCancels    map[*Handle]context.CancelCauseFunc // one entry per unfinished job
-	answered          bool                                // whether the server has answered a request for messages
-	connectionErr     error
-	unknownTaskWarned time.Time
+	mu             sync.Mutex
+	handlerCancels map[*Handle]context.CancelCauseFunc // one entry per unfinished job
+	answered       bool                                // whether the server has answered a request for messages
+	connectionErr  error
 
 	// released counts the messages released by shutdown.
 	released atomic.Int64
@@ -69,7 +70,7 @@ func (r *run) warnUnknownQueue(ctx context.Context) {
 	})
 }
 
-func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, handlers map[string]Handler) *run {
+func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[string]route) *run {
 	config = config.withDefaults(w.client)
 	renewer := w.client.renewer(config.Queue)
 	if config.ReleaseOnClose {
@@ -78,12 +79,14 @@ func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, handlers ma
 		// claims are not renewed on that stream.
 		renewer = newRenewer(w.client, config.Queue)
 	}
+	logger := w.logger.With("queue", config.Queue)
 	return &run{
 		renewer:        renewer,
 		client:         w.client,
 		config:         config,
-		logger:         w.logger.With("queue", config.Queue),
-		handlers:       handlers,
+		logger:         logger,
+		routes:         routes,
+		stuck:          stuck.NewDetector(config.Concurrency, config.StopTimeout, logger),
 		settings:       settings,
 		slots:          make(chan struct{}, config.Concurrency),
 		handlerCancels: make(map[*Handle]context.CancelCauseFunc),

@@ -31,14 +31,15 @@ func TestExamplesWithServer(t *testing.T) {
 	greetings = queuebox.NewQueue[string, string](client, "greetings")
 
 	mail := queuebox.NewQueue[string, string](client, "mail").WithCodec(queuebox.RawCodec{})
-	sent, err := mail.EnqueueBatch(ctx, make([]queuebox.Item[string], 2))
+	sent, err := mail.EnqueueBatch(ctx, []queuebox.Item[string]{{}, {}, {Data: `"ada@example.com"`}})
 	require.NoError(t, err)
 	handles, err := client.Claim(ctx, queuebox.ClaimOptions{Queue: "mail", Wait: queuebox.WaitForever})
 	require.NoError(t, err)
 	handle = handles[0]
 	ExampleHandle_Complete()
 	ExampleClient_Claim()
-	for i, want := range []string{"paid", ""} {
+	Example()
+	for i, want := range []string{"paid", "", ""} {
 		result, err := mail.Wait(ctx, sent[i].Target())
 		require.NoError(t, err)
 		require.Equal(t, want, result)
@@ -60,7 +61,7 @@ func TestExamplesWithServer(t *testing.T) {
 	self, err := os.FindProcess(os.Getpid())
 	require.NoError(t, err)
 	terminate := func() { require.NoError(t, self.Signal(syscall.SIGTERM)) }
-	serve(Example, terminate)
+	serve(ExampleWorker, terminate)
 	serve(ExampleWorker_Run_gracefulShutdown, terminate)
 
 	defer func() { ctx = context.Background() }()

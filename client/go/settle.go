@@ -144,6 +144,15 @@ func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, err
 	return h.settle(ctx, "release", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: req}})
 }
 
+// releaseUnhandled returns a message for which the caller has no handler. The server shows the
+// reason, chooses the delay and decides whether the attempt counts (K15).
+func (h *Handle) releaseUnhandled(ctx context.Context, reason string) (Settled, error) {
+	req := &queueboxv1.ReleaseRequest{
+		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, UnhandledError: wireText(reason),
+	}
+	return h.settle(ctx, "release", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: req}})
+}
+
 // settle sends a settlement and retries it until the lease expires. Each request may be batched
 // with the settlements of other handles.
 func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleItem) (_ Settled, err error) {

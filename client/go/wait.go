@@ -19,15 +19,21 @@ type Finished struct {
 	State State
 	// Result is the result that the worker stored when it completed the message.
 	Result []byte
-	// DeadReason, ReasonCode and LastError are set only for a dead message. DeadReason is the name
-	// of a DeadReason enum value without its prefix, such as "ATTEMPTS_EXHAUSTED".
-	DeadReason, ReasonCode, LastError string
+	// DeadReason is set only for a dead message. It is the name of a DeadReason enum value without
+	// its prefix, such as "ATTEMPTS_EXHAUSTED".
+	DeadReason string
+	// ReasonCode and LastError describe the latest error, which may be that of an earlier attempt.
+	// A completed message has [ReasonCodeResultDropped] if its result could not be stored.
+	ReasonCode, LastError string
+	// Refused reports that a transaction committed the message and the server refused it, for the
+	// reason in LastError. State is then StateDead, and MessageID and DeadReason are empty.
+	Refused bool
 	// ReplacedBy is the ID of the message whose enqueue cancelled this one with ReplacePending.
 	ReplacedBy string
 }
 
 // Wait blocks until a message is completed, dead or cancelled. It returns a nil error for all three
-// outcomes, so check Finished.State.
+// outcomes, so check Finished.State, and Finished.ReasonCode for a dropped result.
 //
 // If Wait cannot connect within the request timeout, the error matches ErrUnavailable. If the
 // server becomes unavailable or overloaded later, Wait retries until ctx is done. If the server
@@ -83,8 +89,9 @@ func finishedOf(resp *queueboxv1.WaitMessageResponse) Finished {
 	f := Finished{
 		MessageID: resp.GetMessageId(), State: stateOf(resp.GetState()), Result: resp.GetResult(),
 		ReasonCode: resp.GetReasonCode(), LastError: resp.GetLastError(), ReplacedBy: resp.GetReplacedBy(),
+		Refused: resp.GetRefused(),
 	}
-	if f.State == StateDead {
+	if f.State == StateDead && !f.Refused {
 		f.DeadReason = strings.TrimPrefix(resp.GetDeadReason().String(), "DEAD_REASON_")
 	}
 	return f

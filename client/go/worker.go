@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
@@ -31,7 +32,7 @@ type Worker struct {
 type subscription struct {
 	queue, task string
 	settings    *QueueSettings
-	options     []HandlerOption
+	options     handlerOptions
 	handler     Handler
 }
 
@@ -111,30 +112,63 @@ func (w *Worker) prepare() ([]*run, *violation) {
 	}
 	var runs []*run
 	for _, queue := range slices.Sorted(maps.Keys(byQueue)) {
-		config, handlers := w.config, map[string]Handler{}
-		config.Queue = queue
-		var settings *QueueSettings
-		for _, s := range byQueue[queue] {
-			if handlers[s.task] != nil && s.task != "" {
-				return nil, invalid("task", "%q of queue %q has more than one handler", s.task, queue)
-			} else if handlers[s.task] != nil {
-				return nil, invalid("queue", "%q has more than one handler", queue)
-			}
-			var v *violation
-			if handlers[s.task], v = w.wrap(s); v != nil {
-				return nil, v
-			}
-			for _, o := range s.options {
-				o(&config)
-			}
-			settings = cmp.Or(s.settings, settings)
-		}
-		if v := config.check(); v != nil {
+		r, v := w.prepareQueue(queue, byQueue[queue])
+		if v != nil {
 			return nil, v
 		}
-		runs = append(runs, newRun(w, config, settings, handlers))
+		runs = append(runs, r)
 	}
 	return runs, nil
+}
+
+func (w *Worker) prepareQueue(queue string, subscriptions []subscription) (*run, *violation) {
+	routes := map[string]route{}
+	var shared queueOptions
+	for _, s := range subscriptions {
+		if _, ok := routes[s.task]; ok && s.task != "" {
+			return nil, invalid("task", "%q of queue %q has more than one handler", s.task, queue)
+		} else if ok {
+			return nil, invalid("queue", "%q has more than one handler", queue)
+		}
+		handler, v := w.wrap(s)
+		v = cmp.Or(v, checkNotNegative("handler_timeout", s.options.timeout), shared.add(s))
+		if v != nil {
+			return nil, v
+		}
+		routes[s.task] = route{handler: handler, timeout: cmp.Or(s.options.timeout, w.config.HandlerTimeout, defaultHandlerTimeout)}
+	}
+	config := w.config
+	config.Queue = queue
+	config.Concurrency = cmp.Or(shared.concurrency, config.Concurrency)
+	config.Lease = cmp.Or(shared.lease, config.Lease)
+	if v := config.check(); v != nil {
+		return nil, v
+	}
+	return newRun(w, config, shared.settings, routes), nil
+}
+
+// queueOptions holds what all handlers of a queue share.
+type queueOptions struct {
+	concurrency int
+	lease       time.Duration
+	settings    *QueueSettings
+}
+
+// add adopts the values that s sets, unless an earlier handler has set others.
+func (o *queueOptions) add(s subscription) *violation {
+	const conflict = "is both %v and %v for queue %q, whose tasks share it; set one value"
+	o.concurrency = cmp.Or(o.concurrency, s.options.concurrency)
+	o.lease = cmp.Or(o.lease, s.options.lease)
+	o.settings = cmp.Or(o.settings, s.settings)
+	switch {
+	case s.options.concurrency != 0 && s.options.concurrency != o.concurrency:
+		return invalid("concurrency", conflict, o.concurrency, s.options.concurrency, s.queue)
+	case s.options.lease != 0 && s.options.lease != o.lease:
+		return invalid("lease_ms", conflict, o.lease, s.options.lease, s.queue)
+	case s.settings != nil && !s.settings.equal(o.settings):
+		return invalid("settings", "differ between the handlers of queue %q; call WithSettings once, before NewTask", s.queue)
+	}
+	return nil
 }
 
 // wrap returns the handler of s inside the worker's middleware.

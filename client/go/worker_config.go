@@ -44,7 +44,8 @@ type WorkerConfig struct {
 	// NoTimeout. At the limit, the worker cancels the handler's context and retries the message. A
 	// handler that ignores its context counts toward Concurrency until it returns.
 	HandlerTimeout time.Duration
-	// StopTimeout limits graceful shutdown; see [Worker.Run]. Zero means 30 seconds.
+	// StopTimeout limits graceful shutdown; see [Worker.Run]. A handler that still runs this long
+	// after its context was cancelled is stuck; see [WorkerStuck]. Zero means 30 seconds.
 	// Keep it below the time after which the process is killed: by default, 10 seconds for
 	// "docker stop" and 30 seconds on Kubernetes.
 	StopTimeout time.Duration
@@ -96,20 +97,29 @@ func (c WorkerConfig) check() *violation {
 	)
 }
 
-// HandlerOption overrides a field of the [WorkerConfig] for one queue; see [Queue.Handle].
-type HandlerOption func(*WorkerConfig)
+// HandlerOption overrides a field of the [WorkerConfig], unless its value is zero. See
+// [Queue.Handle].
+type HandlerOption func(*handlerOptions)
 
-// WithConcurrency sets the maximum number of concurrent handlers for the queue.
+// handlerOptions holds the options of one handler. Zero means that an option is not set.
+type handlerOptions struct {
+	concurrency    int
+	lease, timeout time.Duration
+}
+
+// WithConcurrency sets the maximum number of concurrent handlers for the queue, including all of
+// its tasks.
 func WithConcurrency(n int) HandlerOption {
-	return func(c *WorkerConfig) { c.Concurrency = n }
+	return func(o *handlerOptions) { o.concurrency = n }
 }
 
-// WithLease sets how long a claim on the queue lasts without renewal.
+// WithLease sets how long a claim on the queue, for any of its tasks, lasts without renewal.
 func WithLease(d time.Duration) HandlerOption {
-	return func(c *WorkerConfig) { c.Lease = d }
+	return func(o *handlerOptions) { o.lease = d }
 }
 
-// WithHandlerTimeout limits how long the queue's handler may run.
+// WithHandlerTimeout limits how long this handler may run. It does not affect the queue's other
+// handlers.
 func WithHandlerTimeout(d time.Duration) HandlerOption {
-	return func(c *WorkerConfig) { c.HandlerTimeout = d }
+	return func(o *handlerOptions) { o.timeout = d }
 }

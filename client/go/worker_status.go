@@ -2,6 +2,7 @@ package queuebox
 
 import (
 	"errors"
+	"fmt"
 
 	"google.golang.org/grpc/connectivity"
 )
@@ -10,11 +11,14 @@ import (
 type WorkerState string
 
 // Worker states. A worker is running once the server has answered it for every queue, and
-// disconnected while its claims fail with transient errors.
+// disconnected while its claims fail with transient errors. It is stuck while all slots of one of
+// its queues are held by handlers that still run a StopTimeout after their cancellation. Only a
+// restart can end such handlers, so a liveness check should fail on WorkerStuck.
 const (
 	WorkerStarting     WorkerState = "starting"
 	WorkerRunning      WorkerState = "running"
 	WorkerDisconnected WorkerState = "disconnected"
+	WorkerStuck        WorkerState = "stuck"
 	WorkerStopping     WorkerState = "stopping"
 	WorkerStopped      WorkerState = "stopped"
 	WorkerFailed       WorkerState = "failed"
@@ -25,7 +29,7 @@ type WorkerStatus struct {
 	State WorkerState
 	// Healthy reports that State is WorkerRunning.
 	Healthy bool
-	// Err is why the worker is disconnected or has failed.
+	// Err is why the worker is disconnected or stuck, or has failed.
 	Err error
 	// Running is the number of running handlers.
 	Running int
@@ -45,8 +49,12 @@ func (w *Worker) Status() WorkerStatus {
 		if err == nil && w.client.conn.GetState() == connectivity.TransientFailure {
 			err = ErrUnavailable
 		}
+		stuck := r.stuck.Err()
 		switch {
-		case w.state != WorkerRunning:
+		case w.state != WorkerRunning, s.State == WorkerStuck:
+		case stuck != nil:
+			s.State = WorkerStuck
+			s.Err = fmt.Errorf("queuebox: queue %q: %w", r.config.Queue, stuck)
 		case err != nil:
 			s.State = WorkerDisconnected
 			s.Err = err

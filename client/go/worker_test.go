@@ -365,10 +365,10 @@ func TestK7_DeliveryDuringShutdownIsReleased(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var handled atomic.Bool
 		w := NewWorker(c, WorkerConfig{Queue: "q"})
-		r := newRun(w, w.config, nil, map[string]Handler{"": func(context.Context, *Handle) error {
+		r := newRun(w, w.config, nil, map[string]route{"": {timeout: NoTimeout, handler: func(context.Context, *Handle) error {
 			handled.Store(true)
 			return nil
-		}})
+		}}})
 		r.settleCtx, r.cancelSettleCtx = context.WithCancelCause(t.Context())
 		r.handlerCtx, r.cancelHandlerCtx = context.WithCancelCause(t.Context())
 		defer r.cancelSettleCtx(nil)

@@ -12,17 +12,18 @@ import (
 	"github.com/queuebox/queuebox/client/go/sqltx"
 )
 
-// Wrap adapts tx, from DB.Transaction or DB.Begin, for [queuebox.Queue.EnqueueTx]. The enqueue
-// fails with tx.Error if that is set, and with [queuebox.ErrInvalidArgument] if tx is not in a
-// transaction.
+// Wrap adapts tx for [queuebox.Queue.EnqueueTx]. If tx comes from DB.Transaction or DB.Begin, or is
+// the argument of a hook, the message shares the fate of that transaction. Otherwise it commits at
+// once. The enqueue fails with tx.Error if that is set.
 func Wrap(tx *gorm.DB, opts ...sqltx.Option) queuebox.Tx {
 	if tx.Error != nil {
 		return unusable{tx.Error}
 	}
-	if open, ok := tx.Statement.ConnPool.(sqltx.Tx); ok {
-		return sqltx.Wrap(open, dialectOf(tx), opts...)
+	pool := tx.Statement.ConnPool
+	if prepared, ok := pool.(*gorm.PreparedStmtDB); ok {
+		pool = prepared.ConnPool // sqltx must recognize a pool, to commit several messages together
 	}
-	return unusable{queuebox.InvalidArgument("enqueue", "tx", "is not an open transaction; pass the argument of the db.Transaction callback")}
+	return sqltx.Wrap(pool, dialectOf(tx), opts...)
 }
 
 type unusable struct{ err error }

@@ -10,8 +10,12 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // Option configures [Enqueue].
@@ -28,6 +32,9 @@ func WithTracer(t queuebox.Tracer) Option { return func(s *settings) { s.tracer 
 // not exist. The result identifies the message in calls to Wait and Cancel. See
 // [queuebox.EnqueueTx] for details, and to enqueue several messages.
 //
+// If ctx has no session, the message commits at once. A session without a running transaction is
+// refused, because its transaction may have been aborted.
+//
 // A server reads the message within a second of the commit. Its Delay starts then.
 func Enqueue(ctx context.Context, db *mongo.Database, queue string, m queuebox.NewMessage, opts ...Option) (queuebox.Target, error) {
 	var s settings
@@ -42,16 +49,24 @@ func Enqueue(ctx context.Context, db *mongo.Database, queue string, m queuebox.N
 }
 
 // Wrap adapts db for [queuebox.Queue.EnqueueTx] and [queuebox.EnqueueTx]. The context passed to
-// them must carry the transaction.
-func Wrap(db *mongo.Database) queuebox.Tx { return outbox{db.Collection(collectionName)} }
+// them carries the transaction; see [Enqueue].
+func Wrap(db *mongo.Database) queuebox.Tx {
+	// The write concern applies only outside a transaction.
+	return outbox{db.Collection(collectionName, options.Collection().SetWriteConcern(durable()))}
+}
+
+func durable() *writeconcern.WriteConcern {
+	return &writeconcern.WriteConcern{W: "majority", Journal: compat.New(true)}
+}
 
 type outbox struct{ collection *mongo.Collection }
 
 // Insert writes one document per message, which the QueueBox server later converts into a queued
 // message. storage/mongodb/ingest.go defines the layout.
 func (o outbox) Insert(ctx context.Context, queue string, ms []queuebox.NewMessage) error {
-	if session := mongo.SessionFromContext(ctx); session == nil || !session.TransactionRunning() {
-		return errors.New("mongotx: the context has no transaction; enqueue from the callback of Session.WithTransaction")
+	session := mongo.SessionFromContext(ctx)
+	if session != nil && !session.TransactionRunning() {
+		return errors.New("mongotx: the context's session has no transaction; enqueue from the callback of Session.WithTransaction")
 	}
 	documents := make([]any, len(ms))
 	for i := range ms {
@@ -74,7 +89,25 @@ func (o outbox) Insert(ctx context.Context, queue string, ms []queuebox.NewMessa
 		}
 		documents[i] = document
 	}
-	_, err := o.collection.InsertMany(ctx, documents)
+	insert := func(ctx context.Context) error {
+		_, err := o.collection.InsertMany(ctx, documents)
+		return err
+	}
+	if session == nil && len(documents) > 1 {
+		return transact(ctx, o.collection.Database(), insert)
+	}
+	return insert(ctx)
+}
+
+// transact runs work in a new transaction.
+func transact(ctx context.Context, db *mongo.Database, work Work) error {
+	session, err := db.Client().StartSession()
+	if err != nil {
+		return err
+	}
+	defer session.EndSession(context.WithoutCancel(ctx))
+	_, err = session.WithTransaction(ctx, func(ctx context.Context) (any, error) { return nil, work(ctx) },
+		options.Transaction().SetReadPreference(readpref.Primary()).SetWriteConcern(durable()))
 	return err
 }
 

@@ -21,10 +21,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
-	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/clienttx"
 )
 
 // These values must match the server's definitions in the packages storage and storage/mongodb.
@@ -63,6 +62,9 @@ type Work func(ctx context.Context) error
 // [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.
 // [queuebox.ErrOutcomeUnknown] means that the commit could not be confirmed.
 func Complete(ctx context.Context, db *mongo.Database, h *queuebox.Handle, work Work) (queuebox.Settled, error) {
+	if clienttx.IsFake(h) {
+		return settleFake(ctx, db, h, clienttx.Complete(nil), work)
+	}
 	return settle(ctx, db, h, bson.M{"mark.action": actionComplete}, work)
 }
 
@@ -73,6 +75,9 @@ func Complete(ctx context.Context, db *mongo.Database, h *queuebox.Handle, work 
 // the message instead. Otherwise, if the message has expired or has no delivery attempts left, Retry
 // dead-letters it.
 func Retry(ctx context.Context, db *mongo.Database, h *queuebox.Handle, r queuebox.RetryOptions, work Work) (queuebox.Settled, error) {
+	if clienttx.IsFake(h) {
+		return settleFake(ctx, db, h, clienttx.Retry(r), work)
+	}
 	mark := bson.M{"mark.action": actionRetry, "mark.error": truncate(r.Error)}
 	if r.Delay != 0 {
 		mark["mark.delayMs"] = milliseconds(r.Delay)
@@ -86,7 +91,20 @@ func DeadLetter(ctx context.Context, db *mongo.Database, h *queuebox.Handle, rea
 	if len(reasonCode) > maxNameBytes {
 		return queuebox.Settled{}, queuebox.InvalidArgument("dead-letter", "reason_code", fmt.Sprintf("has %d bytes; the limit is %d", len(reasonCode), maxNameBytes))
 	}
+	if clienttx.IsFake(h) {
+		return settleFake(ctx, db, h, clienttx.DeadLetter(reasonCode, errText), work)
+	}
 	return settle(ctx, db, h, bson.M{"mark.action": actionDeadLetter, "mark.reasonCode": reasonCode, "mark.error": truncate(errText)}, work)
+}
+
+// settleFake settles a handle of package queueboxtest. The transaction contains only work.
+func settleFake(ctx context.Context, db *mongo.Database, h *queuebox.Handle, m clienttx.Mark, work Work) (queuebox.Settled, error) {
+	return clienttx.SettleFake(ctx, h, m, func(ctx context.Context) error {
+		if work == nil {
+			return nil
+		}
+		return transact(ctx, db, work)
+	})
 }
 
 var errLost = errors.New("the claim is lost")
@@ -132,7 +150,7 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 		committing = err == nil
 		return nil, err
 	}, options.Transaction().SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).
-		SetWriteConcern(&writeconcern.WriteConcern{W: "majority", Journal: compat.New(true)}))
+		SetWriteConcern(durable()))
 	switch {
 	case err == nil:
 		claim.Settled()

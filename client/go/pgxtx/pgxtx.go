@@ -23,6 +23,12 @@ type DB interface {
 	BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
 }
 
+// Tx is where an enqueue runs: a pgx.Tx, or else a *pgxpool.Pool or *pgx.Conn, on which the message
+// commits at once.
+type Tx interface {
+	SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults
+}
+
 // Work performs the writes that commit with the settlement. It is rerun in a new transaction after
 // a serialization failure, deadlock or unconfirmed COMMIT, so it must have no side effects outside
 // tx. It may use savepoints. If it tries to commit or roll back tx, the settlement fails.
@@ -83,7 +89,7 @@ func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errT
 // Enqueue adds a message to a queue if tx commits. No server has to be running, and the queue need
 // not exist. The result identifies the message in calls to Wait and Cancel. See
 // [queuebox.EnqueueTx] for details, and to enqueue several messages.
-func Enqueue(ctx context.Context, tx pgx.Tx, queue string, m queuebox.NewMessage, opts ...Option) (queuebox.Target, error) {
+func Enqueue(ctx context.Context, tx Tx, queue string, m queuebox.NewMessage, opts ...Option) (queuebox.Target, error) {
 	targets, err := queuebox.EnqueueTx(ctx, Wrap(tx, opts...), optionsOf(opts).tracer, queue, m)
 	if err != nil {
 		return queuebox.Target{}, err
@@ -92,7 +98,7 @@ func Enqueue(ctx context.Context, tx pgx.Tx, queue string, m queuebox.NewMessage
 }
 
 // Wrap adapts tx for [queuebox.Queue.EnqueueTx] and [queuebox.EnqueueTx].
-func Wrap(tx pgx.Tx, opts ...Option) queuebox.Tx {
+func Wrap(tx Tx, opts ...Option) queuebox.Tx {
 	return clienttx.Outbox{Schema: optionsOf(opts).schema, Execute: func(ctx context.Context, statements []clienttx.Statement) error {
 		var b pgx.Batch
 		for _, s := range statements {

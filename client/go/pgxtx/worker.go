@@ -26,7 +26,8 @@ import (
 // [queuebox.ErrClaimLost]. RunRowLock uses the fields Queue, Concurrency, HandlerTimeout,
 // StopTimeout, WorkerID and Logger of config. See docs/concepts/claim-forms.md for the trade-offs.
 //
-// The only option that applies is [WithSchema].
+// The handler receives the messages of every task; see [queuebox.Message.Task]. The only option
+// that applies is [WithSchema].
 func RunRowLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, config queuebox.WorkerConfig,
 	handler func(ctx context.Context, tx pgx.Tx, m *queuebox.Message) error, opts ...Option,
 ) error {
@@ -52,7 +53,8 @@ func RunRowLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, con
 // It returns an error at once if the pool is no larger than config.Concurrency or connects through
 // a transaction-mode pooler. See docs/concepts/claim-forms.md for the trade-offs.
 //
-// The only option that applies is [WithSchema].
+// The handler receives the messages of every task; see [queuebox.Message.Task]. The only option
+// that applies is [WithSchema].
 func RunAdvisoryLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, config queuebox.WorkerConfig,
 	key func(*queuebox.Message) string, handler func(ctx context.Context, h *queuebox.Handle) (Work, error), opts ...Option,
 ) error {

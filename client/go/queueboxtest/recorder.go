@@ -3,11 +3,11 @@ package queueboxtest
 import (
 	"bytes"
 	"context"
+	"database/sql"
 	"fmt"
 	"maps"
-	"slices"
 	"strconv"
-	"sync"
+	"testing"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,39 +16,52 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/faketx"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Recorder provides a client that records enqueued messages instead of sending them. It does not
-// deduplicate or deliver them. The client's other calls fail with queuebox.ErrUnimplemented. A
-// Recorder is safe for concurrent use.
+// Recorder provides a client that records enqueued messages instead of sending them. That includes
+// those of [queuebox.Queue.EnqueueTx], so the test's database needs no QueueBox schema. A Recorder
+// does not deduplicate or deliver messages. The client accepts declarations, and its other calls
+// fail with queuebox.ErrUnimplemented. A Recorder is safe for concurrent use.
 type Recorder struct {
 	// Client is the client to pass to the code under test.
 	Client *queuebox.Client
 
-	mu       sync.Mutex
-	messages []Message
+	log *messageLog
 }
 
 // Message is a recorded message and its destination queue.
 type Message = queuebox.FollowUp
 
-// NewRecorder returns an empty Recorder. The caller must call Close when done.
-func NewRecorder() *Recorder {
-	r := &Recorder{}
-	r.Client = newClient(r.respond)
+// NewRecorder returns an empty Recorder. The caller must call Close when done. The Recorder leaves
+// transactions alone, so it cannot tell whether they commit; see [NewSQLRecorder].
+func NewRecorder() *Recorder { return newRecorder(&messageLog{}) }
+
+// NewSQLRecorder returns a Recorder that leaves out a transactional message unless its transaction
+// in db has committed. To find out, it writes a number to a table of its own in that transaction.
+// It drops the table and closes itself when the test ends. Any SQL database will do. For a pgx
+// pool, get db from stdlib.OpenDBFromPool.
+func NewSQLRecorder(tb testing.TB, db *sql.DB) *Recorder {
+	tb.Helper()
+	r := newRecorder(&messageLog{table: newCommitTable(tb, db)})
+	tb.Cleanup(r.Close)
 	return r
+}
+
+func newRecorder(log *messageLog) *Recorder {
+	return &Recorder{Client: newClient(log.respond, queuebox.WithTxRecorder(log)), log: log}
 }
 
 // Close closes the client.
 func (r *Recorder) Close() { _ = r.Client.Close() }
 
+// Context returns a context in which r also records the transactional enqueues that do not use its
+// client, such as those of sqltx.Enqueue.
+func (r *Recorder) Context(ctx context.Context) context.Context { return faketx.With(ctx, r.log) }
+
 // Messages returns the messages enqueued so far, in order.
-func (r *Recorder) Messages() []Message {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Clone(r.messages)
-}
+func (r *Recorder) Messages() []Message { return r.log.messages() }
 
 // Decode selects the messages whose destination is q and returns their payloads, decoded with the
 // codec of q.
@@ -66,12 +79,12 @@ func Decode[T, R any](q *queuebox.Queue[T, R], messages []Message) ([]T, error) 
 	return payloads, nil
 }
 
-func (r *Recorder) respond(req any) proto.Message {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (l *messageLog) respond(req any) proto.Message {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	record := func(req *queueboxv1.EnqueueRequest) *queueboxv1.EnqueueResponse {
-		r.messages = append(r.messages, messageOf(req))
-		return &queueboxv1.EnqueueResponse{MessageId: strconv.Itoa(len(r.messages))}
+		l.entries = append(l.entries, entry{message: messageOf(req)})
+		return &queueboxv1.EnqueueResponse{MessageId: strconv.Itoa(len(l.entries))}
 	}
 	switch req := req.(type) {
 	case *queueboxv1.EnqueueRequest:
@@ -82,6 +95,8 @@ func (r *Recorder) respond(req any) proto.Message {
 			resp.Responses = append(resp.Responses, record(item))
 		}
 		return resp
+	case *queueboxv1.DeclareQueueRequest:
+		return &queueboxv1.DeclareQueueResponse{}
 	default:
 		return nil
 	}
@@ -109,7 +124,7 @@ func messageOf(r *queueboxv1.EnqueueRequest) Message {
 
 // newClient returns a client that never connects. It passes each request to respond, which returns
 // nil for an unsupported request.
-func newClient(respond func(req any) proto.Message) *queuebox.Client {
+func newClient(respond func(req any) proto.Message, opts ...queuebox.Option) *queuebox.Client {
 	unsupported := func(method string) error {
 		return status.Errorf(codes.Unimplemented, "queueboxtest does not support %s; use package servertest", method)
 	}
@@ -127,8 +142,9 @@ func newClient(respond func(req any) proto.Message) *queuebox.Client {
 	stream := func(_ context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, method string, _ grpc.Streamer, _ ...grpc.CallOption) (grpc.ClientStream, error) {
 		return nil, unsupported(method)
 	}
-	client, err := queuebox.Dial("127.0.0.1:0", queuebox.WithLogger(nil), queuebox.WithoutGeneratedKeys(), queuebox.WithInsecure(),
+	opts = append(opts, queuebox.WithLogger(nil), queuebox.WithoutGeneratedKeys(), queuebox.WithInsecure(),
 		queuebox.WithDialOptions(grpc.WithUnaryInterceptor(unary), grpc.WithStreamInterceptor(stream)))
+	client, err := queuebox.Dial("127.0.0.1:0", opts...)
 	if err != nil {
 		panic(err) // the arguments are always valid
 	}

@@ -2,8 +2,10 @@
 //
 // [Run] passes one message through a real queuebox.Worker and reports how the worker settled it. A
 // [Recorder] captures enqueued messages. Neither applies the server's rules, such as attempt and
-// size limits. To test those rules, or code that uses pgxtx or sqltx, use
-// github.com/queuebox/queuebox/server/servertest.
+// size limits. To test those rules, use github.com/queuebox/queuebox/server/servertest.
+//
+// Both work with packages pgxtx, sqltx, gormtx and mongotx. A transaction runs your statements in
+// your test's database and none of QueueBox's, so that database needs no QueueBox schema.
 package queueboxtest
 
 import (
@@ -16,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/faketx"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -36,6 +39,11 @@ type Report[R any] struct {
 	// FollowUps holds the messages that the handler added with [queuebox.Queue.FollowUp]. It is set
 	// only if Outcome is OutcomeCompleted. Use [Decode] to read their payloads.
 	FollowUps []Message
+	// Enqueued holds the messages that the handler enqueued in transactions, unless a [Recorder]'s
+	// client took them. It leaves out those of a settlement that rolled back.
+	Enqueued []Message
+	// ResultError is why the message was completed without its result, if it was.
+	ResultError string
 	// Result is the decoded result.
 	Result R
 	// Checkpoint and Progress are the latest values that the handler saved. To test a resumed
@@ -73,6 +81,8 @@ func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler 
 	client := newClient(d.respond)
 	defer func() { _ = client.Close() }()
 
+	enqueued := &messageLog{}
+	ctx = faketx.With(ctx, enqueued)
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll, HandlerTimeout: queuebox.NoTimeout})
@@ -91,6 +101,7 @@ func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler 
 	defer d.mu.Unlock()
 	d.settlement.Checkpoint = d.checkpoint
 	d.settlement.Progress = d.progress
+	d.settlement.Enqueued = enqueued.messages()
 	if err == nil && len(d.settlement.EncodedResult) > 0 {
 		err = q.Codec().Unmarshal(d.settlement.EncodedResult, &d.settlement.Result)
 	}
@@ -124,7 +135,7 @@ func (d *delivery[R]) respond(req any) proto.Message {
 		}
 		return &queueboxv1.RenewResponse{}
 	case *queueboxv1.CompleteRequest:
-		d.settlement = Report[R]{Outcome: queuebox.OutcomeCompleted, EncodedResult: req.GetResult()}
+		d.settlement = Report[R]{Outcome: queuebox.OutcomeCompleted, EncodedResult: req.GetResult(), ResultError: req.GetResultError()}
 		resp := &queueboxv1.CompleteResponse{}
 		for i, followUp := range req.GetFollowUps() {
 			d.settlement.FollowUps = append(d.settlement.FollowUps, messageOf(followUp))
@@ -140,6 +151,8 @@ func (d *delivery[R]) respond(req any) proto.Message {
 	case *queueboxv1.ReleaseRequest:
 		d.settlement = Report[R]{Outcome: queuebox.OutcomeReleased, Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
 		return &queueboxv1.ReleaseResponse{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_RELEASED}
+	case *queueboxv1.DeclareQueueRequest:
+		return &queueboxv1.DeclareQueueResponse{}
 	default:
 		return nil
 	}

@@ -23,11 +23,10 @@ type DB interface {
 	BeginTx(ctx context.Context, options *sql.TxOptions) (*sql.Tx, error)
 }
 
-// Tx is an open transaction, such as a *sql.Tx or a *sqlx.Tx. A *sql.DB is not one, so a message
-// cannot be committed on its own by mistake.
+// Tx is where an enqueue runs: an open transaction, such as a *sql.Tx or a *sqlx.Tx, or else a
+// *sql.DB or *sql.Conn, on which the message commits at once.
 type Tx interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
-	Rollback() error
 }
 
 // Work performs the writes that commit with the settlement. It is rerun in a new transaction after
@@ -85,6 +84,7 @@ type FullTx interface {
 	Tx
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 	Commit() error
+	Rollback() error
 }
 
 // CompleteWith is like [Complete] for a library with its own transaction type. For sqlx, pass
@@ -119,17 +119,48 @@ func Enqueue(ctx context.Context, tx Tx, d Dialect, queue string, m queuebox.New
 	return targets[0], nil
 }
 
-// Wrap adapts tx for [queuebox.Queue.EnqueueTx] and [queuebox.EnqueueTx].
+// Wrap adapts tx for [queuebox.Queue.EnqueueTx] and [queuebox.EnqueueTx]. Each message takes one
+// statement. On a *sql.DB, the messages of one call share a transaction.
 func Wrap(tx Tx, d Dialect, opts ...Option) queuebox.Tx {
 	schema := clienttx.Schema{Dialect: string(d), Name: optionsOf(opts).schema.Name}
-	return clienttx.Outbox{Schema: schema, Execute: clienttx.Each(func(ctx context.Context, text string, args ...any) error {
-		_, err := tx.ExecContext(ctx, text, args...)
+	return clienttx.Outbox{Schema: schema, Execute: func(ctx context.Context, statements []clienttx.Statement) error {
+		if db, ok := tx.(pool); ok && len(statements) > 1 {
+			return executeAtomically(ctx, db, statements)
+		}
+		return execute(ctx, tx, statements)
+	}}
+}
+
+// pool matches a *sql.DB and the types that embed one. It excludes a *sql.Conn, on which the
+// application may have begun a transaction with SQL.
+type pool interface {
+	DB
+	Stats() sql.DBStats
+}
+
+func execute(ctx context.Context, tx Tx, statements []clienttx.Statement) error {
+	for _, s := range statements {
+		if _, err := tx.ExecContext(ctx, s.SQL, s.Args...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func executeAtomically(ctx context.Context, db pool, statements []clienttx.Statement) error {
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
 		return err
-	})}
+	}
+	defer func() { _ = tx.Rollback() }()
+	if err := execute(ctx, tx, statements); err != nil {
+		return err
+	}
+	return tx.Commit()
 }
 
 func (o options) settle(ctx context.Context, db DB, h *queuebox.Handle, m clienttx.Mark, work Work) (queuebox.Settled, error) {
-	if o.schema.Dialect == "" {
+	if o.schema.Dialect == "" && !clienttx.IsFake(h) { // a test may use any driver
 		d, err := DialectOf(db)
 		if err != nil {
 			return queuebox.Settled{}, err

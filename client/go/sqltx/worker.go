@@ -27,7 +27,8 @@ import (
 // [queuebox.ErrClaimLost]. RunRowLock uses the fields Queue, Concurrency, HandlerTimeout,
 // StopTimeout, WorkerID and Logger of config. See docs/concepts/claim-forms.md for the trade-offs.
 //
-// The only option that applies is [WithSchema].
+// The handler receives the messages of every task; see [queuebox.Message.Task]. The only option
+// that applies is [WithSchema].
 func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queuebox.WorkerConfig,
 	handler func(ctx context.Context, tx *sql.Tx, m *queuebox.Message) error, opts ...Option,
 ) error {
@@ -55,7 +56,8 @@ func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queu
 // connection. On SQL Server, RunAdvisoryLock returns [queuebox.ErrUnimplemented]. See
 // docs/concepts/claim-forms.md for the trade-offs.
 //
-// The only option that applies is [WithSchema].
+// The handler receives the messages of every task; see [queuebox.Message.Task]. The only option
+// that applies is [WithSchema].
 func RunAdvisoryLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queuebox.WorkerConfig,
 	key func(*queuebox.Message) string, handler func(ctx context.Context, h *queuebox.Handle) (Work, error), opts ...Option,
 ) error {

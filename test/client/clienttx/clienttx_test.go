@@ -54,6 +54,8 @@ type helper struct {
 	enqueue func(ctx context.Context, commit bool, ms ...queuebox.NewMessage) ([]queuebox.Target, error)
 	// begin opens a transaction, and also returns it in the form that EnqueueTx takes.
 	begin func(t *testing.T) (tx, queuebox.Tx)
+	// pool enqueues without a transaction.
+	pool func(t *testing.T) queuebox.Tx
 	// rowLock and advisoryLock run a worker. An advisory-lock handler returns the SQL to commit.
 	rowLock      func(ctx context.Context, c *queuebox.Client, config queuebox.WorkerConfig, handler rowLockHandler) error
 	advisoryLock func(ctx context.Context, c *queuebox.Client, config queuebox.WorkerConfig, handler advisoryHandler) error
@@ -102,6 +104,7 @@ func pgxHelper(t *testing.T, databaseURL string) helper {
 	t.Cleanup(pool.Close)
 	return helper{
 		name: "pgxtx",
+		pool: func(*testing.T) queuebox.Tx { return pgxtx.Wrap(pool) },
 		begin: func(t *testing.T) (tx, queuebox.Tx) {
 			t.Helper()
 			open, err := pool.Begin(t.Context())
@@ -166,6 +169,12 @@ func helperOn(driver string, db *sql.DB) helper {
 	db.SetMaxOpenConns(100) // lets a test exceed the pool size (CF7)
 	return helper{
 		name: "sqltx/" + driver,
+		pool: func(t *testing.T) queuebox.Tx {
+			t.Helper()
+			dialect, err := sqltx.DialectOf(db)
+			require.NoError(t, err)
+			return sqltx.Wrap(db, dialect)
+		},
 		begin: func(t *testing.T) (tx, queuebox.Tx) {
 			t.Helper()
 			dialect, err := sqltx.DialectOf(db)

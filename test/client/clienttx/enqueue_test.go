@@ -63,6 +63,30 @@ func TestK14EnqueueStoresEveryFieldInANewQueue(t *testing.T) {
 	})
 }
 
+func TestK14AnEnqueueOnAPoolCommitsAllItsMessagesOrNone(t *testing.T) {
+	onAllEngines(t, func(t *testing.T, w *fixture) {
+		ctx := t.Context()
+		// Insert bypasses the client's checks, so that the database refuses the second message.
+		err := w.pool(t).Insert(ctx, "q", []queuebox.NewMessage{{IdempotencyKey: "first"}, {Delay: 200 * 365 * 24 * time.Hour}})
+		require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
+		for _, ms := range [][]queuebox.NewMessage{{{}}, {{}, {}}} {
+			targets, err := queuebox.EnqueueTx(ctx, w.pool(t), nil, "q", ms...)
+			require.NoError(t, err)
+			for _, target := range targets {
+				_, err = w.client.Cancel(ctx, "q", target)
+				require.NoError(t, err)
+			}
+		}
+		_, err = w.client.Cancel(ctx, "q", queuebox.Target{IdempotencyKey: "first"})
+		require.ErrorIs(t, err, queuebox.ErrMessageNotFound)
+
+		ended, outbox := w.begin(t)
+		require.NoError(t, ended.rollback(ctx))
+		_, err = queuebox.EnqueueTx(ctx, outbox, nil, "q", queuebox.NewMessage{})
+		require.Error(t, err, "an ended transaction is not a pool")
+	})
+}
+
 func TestTheDatabaseNamesAnInvalidArgument(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		requireInvalid := func(field string, err error) {

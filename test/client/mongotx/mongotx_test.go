@@ -48,6 +48,7 @@ func TestE12(t *testing.T) {
 		"lost_claim_commits_nothing":          f.lost,
 		"retry_and_dead_letter":               f.fail,
 		"enqueue_keeps_order_and_keys":        f.enqueue,
+		"enqueue_without_a_session_commits":   f.sessionless,
 		"enqueue_rejects_invalid_messages":    f.invalid,
 		"refused_enqueue_keeps_the_rows":      f.refused,
 		"enqueue_passes_the_flow_options":     f.flow,
@@ -276,9 +277,25 @@ func (f *fixture) commit(t *testing.T, queue string, m queuebox.NewMessage, opts
 	return target, err
 }
 
+func (f *fixture) sessionless(t *testing.T) {
+	t.Helper()
+	for _, ms := range [][]queuebox.NewMessage{{{}}, {{}, {}}} {
+		targets, err := queuebox.EnqueueTx(t.Context(), mongotx.Wrap(f.db), nil, t.Name(), ms...)
+		require.NoError(t, err)
+		for _, target := range targets {
+			require.Equal(t, target.IdempotencyKey, f.claim(t, time.Minute).Message().IdempotencyKey)
+		}
+	}
+}
+
 func (f *fixture) invalid(t *testing.T) {
 	t.Helper()
-	_, err := mongotx.Enqueue(t.Context(), f.db, t.Name(), queuebox.NewMessage{})
+	session, err := f.db.Client().StartSession()
+	require.NoError(t, err)
+	defer session.EndSession(t.Context())
+	require.NoError(t, session.StartTransaction())
+	require.NoError(t, session.AbortTransaction(t.Context()))
+	_, err = mongotx.Enqueue(mongo.NewSessionContext(t.Context(), session), f.db, t.Name(), queuebox.NewMessage{})
 	require.ErrorContains(t, err, "no transaction")
 	requireInvalid := func(field string, err error) {
 		t.Helper()

@@ -59,8 +59,10 @@ func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
 	require.NoError(t, err)
 	require.True(t, declared.Applied)
 
-	_, err = q.EnqueueTx(ctx, gormtx.Wrap(db), 0)
-	require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
+	alone, err := q.EnqueueTx(ctx, gormtx.Wrap(db), 0, queuebox.WithDelay(time.Hour))
+	require.NoError(t, err)
+	_, err = q.Cancel(ctx, alone)
+	require.NoError(t, err, "an enqueue outside a transaction has committed")
 	cancelled, cancel := context.WithCancel(ctx)
 	cancel()
 	_, err = q.EnqueueTx(ctx, gormtx.Wrap(db.WithContext(cancelled).Begin()), 0)

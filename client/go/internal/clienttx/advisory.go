@@ -88,9 +88,12 @@ func (w *AdvisoryWorker[W]) Run(ctx context.Context) error {
 		w.Key = func(m *queuebox.Message) string { return m.ID }
 	}
 	worker := queuebox.NewWorker(w.Client, w.Config)
-	queuebox.NewQueue[[]byte, any](w.Client, w.Config.Queue).WithCodec(queuebox.RawCodec{}).Handle(worker, func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
+	queue := queuebox.NewQueue[[]byte, any](w.Client, w.Config.Queue).WithCodec(queuebox.RawCodec{})
+	handle := func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
 		return nil, handler(ctx, job.Handle)
-	})
+	}
+	queue.Handle(worker, handle)
+	queuebox.NewTask[[]byte, any](queue, queuebox.AnyTask).Handle(worker, handle)
 	return worker.Run(ctx)
 }
 

@@ -51,6 +51,9 @@ type DB interface {
 // claim the message during the callback. If the claim is no longer valid, Settle returns
 // ErrClaimLost and commits nothing.
 func Settle(ctx context.Context, db DB, schema Schema, h *queuebox.Handle, m Mark) (queuebox.Settled, error) {
+	if IsFake(h) {
+		return SettleFake(ctx, h, m, func(ctx context.Context) error { return commitWork(ctx, db) })
+	}
 	if err := schema.check(m.action); err != nil {
 		return queuebox.Settled{}, err
 	}
@@ -148,7 +151,7 @@ func (r *run) once(ctx context.Context) (row *Row, err error) {
 	}
 	for i := range r.followUps {
 		f := &r.followUps[i]
-		if _, err := queuebox.EnqueueTx(ctx, Outbox{r.schema, Each(tx.Exec)}, r.s.Client().Tracer(), f.Queue, f.NewMessage); err != nil {
+		if _, err := queuebox.EnqueueTx(ctx, Outbox{r.schema, each(tx)}, r.s.Client().Tracer(), f.Queue, f.NewMessage); err != nil {
 			return nil, err
 		}
 	}
@@ -225,11 +228,11 @@ func (s Schema) mark(ctx context.Context, tx Tx, c claim, m Mark) (row *Row, err
 	return row, s.translate(m.action, err)
 }
 
-// Each returns an Executor that runs one statement at a time with exec.
-func Each(exec func(ctx context.Context, sql string, args ...any) error) Executor {
+// each returns an Executor that runs one statement at a time in tx.
+func each(tx Tx) Executor {
 	return func(ctx context.Context, statements []Statement) error {
 		for _, s := range statements {
-			if err := exec(ctx, s.SQL, s.Args...); err != nil {
+			if err := tx.Exec(ctx, s.SQL, s.Args...); err != nil {
 				return err
 			}
 		}

@@ -12,6 +12,7 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/stuck"
 )
 
 const (
@@ -52,6 +53,7 @@ type Worker struct {
 	schema  Schema
 	sql     queuebox.LockSQL
 	aborted abortedAttempts
+	stuck   *stuck.Detector // only for RunRowLock
 }
 
 // attemptKey identifies a delivery attempt in abortedAttempts. The key includes availableMs, the
@@ -167,6 +169,7 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 		return fmt.Errorf("queuebox: start row-lock worker: %w", err)
 	}
 
+	w.stuck = stuck.NewDetector(w.Config.Concurrency, w.Config.StopTimeout, w.Config.Logger.With("queue", w.Config.Queue))
 	running, interrupt := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer interrupt(queuebox.ErrStopped)
 	var handlers sync.WaitGroup
@@ -228,7 +231,7 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	}
 	// The handler must time out before the lease expires. The lease may be shorter than requested,
 	// because the database caps it at the queue's max_attempt_duration_ms (R8).
-	s := w.handle(ctx, tx, ping, min(w.Config.HandlerTimeout, lease-min(lease/10, leaseMargin)))
+	s := w.handle(ctx, tx, key.id, ping, min(w.Config.HandlerTimeout, lease-min(lease/10, leaseMargin)))
 	if ctx.Err() != nil {
 		return true, context.Cause(ctx) // the rollback undoes the claim, so the attempt does not count
 	}
@@ -342,7 +345,7 @@ func (w *Worker) take(ctx context.Context, tx Tx, m *queuebox.Message, lease tim
 
 // handle runs the application's handler. If the handler succeeds, handle releases the savepoint
 // that takeAndHandle created for it.
-func (w *Worker) handle(ctx context.Context, tx Tx, ping func(context.Context) error, timeout time.Duration) (s queuebox.Settlement) {
+func (w *Worker) handle(ctx context.Context, tx Tx, id string, ping func(context.Context) error, timeout time.Duration) (s queuebox.Settlement) {
 	defer func() {
 		if v := recover(); v != nil {
 			w.Config.Logger.ErrorContext(ctx, "handler panicked", "queue", w.Config.Queue, "stack", string(debug.Stack()))
@@ -351,7 +354,12 @@ func (w *Worker) handle(ctx context.Context, tx Tx, ping func(context.Context) e
 	}()
 	limited, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("%w after %v", queuebox.ErrHandlerTimeout, timeout))
 	defer cancel()
-	err := w.schema.guard(ctx, tx, func() error { return watch(limited, ping, tx.Work) })
+	work := func(ctx context.Context) error {
+		returned := w.stuck.Watch(ctx, id)
+		defer returned()
+		return tx.Work(ctx)
+	}
+	err := w.schema.guard(ctx, tx, func() error { return watch(limited, ping, work) })
 	if cause := context.Cause(limited); errors.Is(cause, queuebox.ErrHandlerTimeout) {
 		err = cause
 	}

@@ -72,7 +72,7 @@ func (s Schema) call(routine string) string {
 	}
 }
 
-// Executor runs statements in an open transaction, and discards their results.
+// Executor runs statements, all or none if they commit on their own, and discards their results.
 type Executor func(ctx context.Context, statements []Statement) error
 
 // Outbox implements [queuebox.Tx] with the SQL interface.

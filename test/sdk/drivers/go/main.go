@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -31,6 +32,9 @@ func main() {
 		var c command
 		err := input.Decode(&c)
 		if errors.Is(err, io.EOF) {
+			if d.client != nil {
+				check(d.client.Close())
+			}
 			return
 		}
 		check(err)
@@ -62,6 +66,9 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 		c.Message.Task = c.Messages[0].Task
 	}
 	q := d.queue(c.Queue, c.Codec, c.Message.Task)
+	if c.Settings != nil {
+		q = q.WithSettings(c.Settings.convert())
+	}
 	switch c.Op {
 	case "connect":
 		return object{"ignores_second_sigint": true}, d.connect(c)
@@ -80,7 +87,7 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 		}
 		return object{"results": results}, err
 	case "enqueue_tx":
-		return d.enqueueTx(ctx, c)
+		return d.enqueueTx(ctx, q, c)
 	case "wait":
 		ctx, cancel := context.WithTimeout(ctx, c.Timeout.duration())
 		defer cancel()
@@ -91,10 +98,11 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 		return object{
 			"id": s.MessageID, "state": s.State, "finished": s.Finished, "result": s.Result,
 			"dead_reason": s.DeadReason, "reason_code": s.ReasonCode, "last_error": s.LastError,
-			"progress": s.Progress, "replaced_by": s.ReplacedBy,
+			"progress": s.Progress, "replaced_by": s.ReplacedBy, "attempt": s.Attempt, "refused": s.Refused,
+			"create_time_ms": unixMilli(s.CreateTime), "claim_time_ms": unixMilli(s.ClaimTime), "finish_time_ms": unixMilli(s.FinishTime),
 		}, err
 	case "declare":
-		declared, err := q.Declare(ctx, c.Settings.convert())
+		declared, err := q.Declare(ctx, cmp.Or(c.Settings, &settings{}).convert())
 		differences := []object{}
 		for _, d := range declared.Differences {
 			differences = append(differences, object{"field": d.GetField(), "declared": d.GetDeclared(), "stored": d.GetStored()})

@@ -34,13 +34,14 @@ type command struct {
 	Wait        milliseconds `json:"wait_ms"`
 
 	Tracing, Commit, Poll bool
+	Autocommit            bool
 	Max                   int
 	Message               message
 	Messages              []message
 	Members               []member
 	Database              database
 	Queues                []workQueue
-	Settings              settings
+	Settings              *settings
 	Background            bool
 	GenerateKeys          *bool `json:"generate_keys"`
 
@@ -62,6 +63,8 @@ type workQueue struct {
 	Settings    *settings
 	Tasks       []string
 	TasksOnly   bool `json:"tasks_only"`
+
+	TaskTimeouts map[string]milliseconds `json:"task_timeouts_ms"`
 }
 
 type settings struct {
@@ -93,6 +96,7 @@ type order struct {
 	GiftNote  string    `json:"gift_note,omitempty"`
 	Total     string    `json:"total,omitempty"`
 	PaidAt    time.Time `json:"paid_at,omitzero"`
+	Gift      bool      `json:"gift"`
 	Receipt   []byte    `json:"receipt,omitempty"`
 }
 
@@ -176,6 +180,14 @@ func describe(err error) object {
 		out["replaced_by"] = e.ReplacedBy
 	}
 	return out
+}
+
+// unixMilli returns 0 for the zero time.
+func unixMilli(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixMilli()
 }
 
 func causeOf(ctx context.Context) string {

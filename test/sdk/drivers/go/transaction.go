@@ -28,38 +28,44 @@ func (db *database) openMySQL() *sql.DB {
 	config := mysql.NewConfig()
 	config.Net, config.Addr = "tcp", net.JoinHostPort(db.Host, db.Port.String())
 	config.User, config.Passwd, config.DBName = db.User, db.Password, db.Name
+	config.InterpolateParams = true // saves the round trip that prepares each statement
 	connector, err := mysql.NewConnector(config)
 	check(err)
 	return sql.OpenDB(connector)
 }
 
-func (d *driver) enqueueTx(ctx context.Context, c *command) (object, error) {
-	var wrapped queuebox.Tx
-	var commit func() error
+func (d *driver) enqueueTx(ctx context.Context, q *queuebox.Queue[any, any], c *command) (object, error) {
+	enqueue := func(tx queuebox.Tx, commit func() error) (object, error) {
+		target, err := q.EnqueueTx(ctx, tx, c.Message.data(c.Codec), c.Message.options()...)
+		if err == nil && c.Commit && commit != nil {
+			err = commit()
+		}
+		return object{"reference": target.IdempotencyKey}, err
+	}
 	if d.database.Engine == "mysql" {
 		db := d.database.openMySQL()
 		defer func() { _ = db.Close() }()
+		if c.Autocommit {
+			return enqueue(sqltx.Wrap(db, sqltx.MySQL), nil)
+		}
 		tx, err := db.BeginTx(ctx, nil)
 		check(err)
 		defer func() { _ = tx.Rollback() }()
 		_, err = tx.ExecContext(ctx, c.SQL)
 		check(err)
-		wrapped, commit = sqltx.Wrap(tx, sqltx.MySQL), tx.Commit
-	} else {
-		conn := d.database.connectPostgres(ctx)
-		defer func() { _ = conn.Close(ctx) }()
-		tx, err := conn.Begin(ctx)
-		check(err)
-		defer func() { _ = tx.Rollback(ctx) }()
-		_, err = tx.Exec(ctx, c.SQL)
-		check(err)
-		wrapped, commit = pgxtx.Wrap(tx), func() error { return tx.Commit(ctx) }
+		return enqueue(sqltx.Wrap(tx, sqltx.MySQL), tx.Commit)
 	}
-	target, err := d.queue(c.Queue, c.Codec, c.Message.Task).EnqueueTx(ctx, wrapped, c.Message.data(c.Codec), c.Message.options()...)
-	if err == nil && c.Commit {
-		err = commit()
+	conn := d.database.connectPostgres(ctx)
+	defer func() { _ = conn.Close(ctx) }()
+	if c.Autocommit {
+		return enqueue(pgxtx.Wrap(conn), nil)
 	}
-	return object{"reference": target.IdempotencyKey}, err
+	tx, err := conn.Begin(ctx)
+	check(err)
+	defer func() { _ = tx.Rollback(ctx) }()
+	_, err = tx.Exec(ctx, c.SQL)
+	check(err)
+	return enqueue(pgxtx.Wrap(tx), func() error { return tx.Commit(ctx) })
 }
 
 var errRollback = errors.New("rollback requested")

@@ -75,13 +75,13 @@ func register[T, R any](d *driver, spec *workQueue, handler queuebox.JobHandler[
 		q.Handle(d.worker, func(ctx context.Context, job *queuebox.Job[T]) (R, error) {
 			outcome := job.BatchOutcome
 			event("started", job.Message, object{
-				"task": task, "group_key": job.GroupKey, "checkpoint": checkpointOf(job),
+				"task": task, "context": nil, "group_key": job.GroupKey, "checkpoint": checkpointOf(job),
 				"batch_key": job.BatchKey, "batch_queue": job.BatchQueue, "after_batch": job.AfterBatch,
 				"batch_outcome": object{"completed": outcome.Completed, "dead": outcome.Dead, "cancelled": outcome.Cancelled},
 			})
 			defer event("finished", job.Message, object{})
 			return handler(ctx, job)
-		}, queuebox.WithConcurrency(spec.Concurrency))
+		}, queuebox.WithConcurrency(spec.Concurrency), queuebox.WithHandlerTimeout(spec.TaskTimeouts[task].duration()))
 	}
 	if !spec.TasksOnly {
 		handle(q, "")
@@ -125,6 +125,7 @@ func (d *driver) runSteps(ctx context.Context, job *queuebox.Job[[]step]) (any, 
 		switch s.Do {
 		case "sleep", "block":
 			time.Sleep(s.MS.duration())
+		case "set_context": // Go has no ambient context
 		case "gate":
 			s.awaitGate()
 		case "await_cancel":

@@ -1,0 +1,73 @@
+package queuebox
+
+import (
+	"context"
+
+	"github.com/queuebox/queuebox/client/go/internal/errtext"
+)
+
+// Claim leases up to o.Max messages and returns them decoded. The caller must settle the Handle of
+// each job. To store a result, call [Queue.SetResult] before [Handle.Complete]. See [Client.Claim]
+// for waiting, renewal and errors.
+//
+// Claim returns the messages that a handler of q would receive, and treats the others as a [Worker]
+// does: it dead-letters a payload that cannot be decoded, and returns the message of another task
+// to the queue. To consume several tasks of one queue, use a Worker.
+func (q *Queue[T, R]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error) {
+	if o.Queue != "" && o.Queue != q.name {
+		return nil, invalid("queue", "is %q, but the call is on queue %q; leave it empty", o.Queue, q.name).err("claim")
+	}
+	o.Queue = q.name
+	if err := q.client.declareForClaim(ctx, q.name, q.settings); err != nil {
+		return nil, err
+	}
+	deadline := now().Add(o.Wait)
+	for {
+		handles, err := q.client.Claim(ctx, o)
+		if err != nil || len(handles) == 0 {
+			return nil, err
+		}
+		var jobs []*Job[T]
+		for _, h := range handles {
+			if job := q.accept(ctx, h); job != nil {
+				jobs = append(jobs, job)
+			}
+		}
+		if len(jobs) > 0 {
+			return jobs, nil
+		}
+		if o.Wait > 0 {
+			o.Wait = max(deadline.Sub(now()), 0)
+		}
+	}
+}
+
+// accept returns the job of h. If q cannot handle the message, accept settles it and returns nil.
+func (q *Queue[T, R]) accept(ctx context.Context, h *Handle) *Job[T] {
+	task := h.message.Task()
+	matches := task == q.task || task != "" && q.task == AnyTask
+	if !matches {
+		unhandled := &unhandledError{task}
+		q.client.warnUnhandled(ctx, q.client.logger.With("queue", q.name), q.name, unhandled)
+		_, err := h.releaseUnhandled(ctx, unhandled.Error())
+		h.abandonAfter(ctx, err)
+		return nil
+	}
+	job, err := q.decode(h)
+	if err != nil {
+		// A decoder's error may quote the payload, so it is not logged.
+		q.client.logger.WarnContext(ctx, "cannot decode the payload; dead-lettering the message", "queue", q.name, "message_id", job.ID)
+		_, err = h.DeadLetter(ctx, ReasonCodeDecodeError, errtext.Describe(err))
+		h.abandonAfter(ctx, err)
+		return nil
+	}
+	return job
+}
+
+// abandonAfter lets the lease expire if a settlement has failed with err.
+func (h *Handle) abandonAfter(ctx context.Context, err error) {
+	if err != nil {
+		h.renewer.client.logger.ErrorContext(ctx, "settlement failed", "queue", h.message.Queue, "message_id", h.message.ID, "error", err)
+		h.abandon(errAbandoned)
+	}
+}

@@ -1,0 +1,51 @@
+package queuebox
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+)
+
+// taskAttribute is the attribute that holds the name of a message's task.
+const taskAttribute = "queuebox-task"
+
+// AnyTask is a name for [NewTask]. Its handler receives every task that has no handler of its own.
+// A message cannot be enqueued with this name.
+const AnyTask = "*"
+
+// NewTask returns a named kind of message on q, with its own payload and result types. It is used
+// like a queue. The handlers of a queue's tasks share one concurrency limit. A handler on q itself
+// receives only the messages without a task.
+//
+// If a worker has no handler for a message, it returns the message with an error that says so, and
+// a worker with newer code can take it. For the first hour this uses no attempt. After that, the
+// message is retried like any that failed.
+func NewTask[T, R, QT, QR any](q *Queue[QT, QR], name string) *Queue[T, R] {
+	return &Queue[T, R]{client: q.client, name: q.name, codec: q.codec, task: name, settings: q.settings}
+}
+
+// Task returns the name of the message's task, or "" if it has none. See [NewTask].
+func (m *Message) Task() string { return m.Attributes[taskAttribute] }
+
+// unhandledError says that there is no handler for a task.
+type unhandledError struct{ task string }
+
+func (e *unhandledError) Error() string {
+	if e.task == "" {
+		return "no handler for messages without a task"
+	}
+	return fmt.Sprintf("no handler for task %q", e.task)
+}
+
+// warnUnhandled logs err, unless it has recently logged one for the queue.
+func (c *Client) warnUnhandled(ctx context.Context, logger *slog.Logger, queue string, err *unhandledError) {
+	c.mu.Lock()
+	due := now().Sub(c.unhandledWarned[queue]) >= unreachableLogInterval
+	if due {
+		c.unhandledWarned[queue] = now()
+	}
+	c.mu.Unlock()
+	if due {
+		logger.WarnContext(ctx, "no handler for the task; releasing its messages", "task", err.task)
+	}
+}
