@@ -20,53 +20,56 @@ import (
 const schema = `CREATE TABLE IF NOT EXISTS orders (id bigserial PRIMARY KEY, item text);
 	CREATE TABLE IF NOT EXISTS shipments (order_id bigint)`
 
+type Order struct{ ID int64 }
+
+var db *gorm.DB
+var orders *queuebox.Queue[Order, any]
+
+func postOrder(w http.ResponseWriter, r *http.Request) {
+	var form struct{ Item string }
+	if err := json.NewDecoder(r.Body).Decode(&form); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+	} else if err := place(r.Context(), form.Item); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	}
+}
+
+func place(ctx context.Context, item string) error {
+	return db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
+		var order Order
+		if err := tx.Raw("INSERT INTO orders (item) VALUES (?) RETURNING id", item).Scan(&order).Error; err != nil {
+			return err
+		}
+		_, err := orders.EnqueueTx(ctx, gormtx.Wrap(tx), order)
+		if err == nil && item == "sold-out" {
+			return errors.New("sold out") // rolls back the row and the message
+		}
+		return err
+	})
+}
+
+func ship(ctx context.Context, job *queuebox.Job[Order]) (any, error) {
+	_, err := gormtx.Complete(ctx, db, job.Handle, func(tx *gorm.DB) error {
+		return tx.Exec("INSERT INTO shipments VALUES (?)", job.Data.ID).Error
+	})
+	return nil, err
+}
+
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	db, err := gorm.Open(postgres.Open(os.Getenv("DATABASE_URL")))
-	check(err)
 	client, err := queuebox.Dial("")
 	check(err)
-	orders := queuebox.NewQueue[int64, any](client, "orders")
-
-	if os.Args[1] == "worker" {
-		worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
-		orders.Handle(worker, func(ctx context.Context, job *queuebox.Job[int64]) (any, error) {
-			_, err := gormtx.Complete(ctx, db, job.Handle, func(tx *gorm.DB) error {
-				return tx.Exec("INSERT INTO shipments VALUES (?)", job.Data).Error
-			})
-			return nil, err
-		})
-		check(worker.Run(ctx))
-		return
+	db, err = gorm.Open(postgres.Open(os.Getenv("DATABASE_URL")))
+	check(err)
+	orders = queuebox.NewQueue[Order, any](client, "orders").WithSettings(queuebox.QueueSettings{MaxAttempts: new(int32(10))})
+	if os.Args[1] == "web" {
+		check(db.Exec(schema).Error)
+		http.HandleFunc("POST /orders", postOrder)
+		log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil))
 	}
-
-	check(db.Exec(schema).Error)
-	place := func(ctx context.Context, item string) error {
-		return db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
-			var id int64
-			if err := tx.Raw("INSERT INTO orders (item) VALUES (?) RETURNING id", item).Scan(&id).Error; err != nil {
-				return err
-			}
-			if _, err := orders.EnqueueTx(ctx, gormtx.Wrap(tx), id); err != nil {
-				return err
-			}
-			if item == "sold-out" {
-				return errors.New("sold out") // rolls back the row and the message
-			}
-			return nil
-		})
-	}
-	http.HandleFunc("POST /orders", func(w http.ResponseWriter, r *http.Request) {
-		var order struct{ Item string }
-		if err := json.NewDecoder(r.Body).Decode(&order); err != nil {
-			http.Error(w, err.Error(), http.StatusBadRequest)
-		} else if err := place(r.Context(), order.Item); err != nil {
-			http.Error(w, err.Error(), http.StatusInternalServerError)
-		}
-	})
-	go func() { check(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil)) }()
-	<-ctx.Done()
+	ctx, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
+	orders.Handle(worker, ship)
+	check(worker.Run(ctx))
 }
 
 func check(err error) {

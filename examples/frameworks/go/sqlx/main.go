@@ -20,57 +20,60 @@ import (
 const schema = `CREATE TABLE IF NOT EXISTS orders (id bigserial PRIMARY KEY, item text);
 	CREATE TABLE IF NOT EXISTS shipments (order_id bigint)`
 
+type Order struct{ ID int64 }
+
+var db = sqlx.MustOpen("pgx", os.Getenv("DATABASE_URL"))
+var orders *queuebox.Queue[Order, any]
+
+func postOrder(w http.ResponseWriter, r *http.Request) {
+	var form struct{ Item string }
+	if err := json.NewDecoder(r.Body).Decode(&form); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+	} else if err := place(r.Context(), form.Item); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	}
+}
+
+func place(ctx context.Context, item string) error {
+	tx, err := db.BeginTxx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	var order Order
+	if err := tx.GetContext(ctx, &order, "INSERT INTO orders (item) VALUES ($1) RETURNING id", item); err != nil {
+		return err
+	}
+	if _, err := orders.EnqueueTx(ctx, sqltx.Wrap(tx, sqltx.Postgres), order); err != nil {
+		return err
+	}
+	if item == "sold-out" {
+		return errors.New("sold out") // rolls back the row and the message
+	}
+	return tx.Commit()
+}
+
+func ship(ctx context.Context, job *queuebox.Job[Order]) (any, error) {
+	_, err := sqltx.CompleteWith(ctx, db.BeginTxx, sqltx.Postgres, job.Handle, func(ctx context.Context, tx *sqlx.Tx) error {
+		_, err := tx.ExecContext(ctx, "INSERT INTO shipments VALUES ($1)", job.Data.ID)
+		return err
+	})
+	return nil, err
+}
+
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	db, err := sqlx.Open("pgx", os.Getenv("DATABASE_URL"))
-	check(err)
 	client, err := queuebox.Dial("")
 	check(err)
-	orders := queuebox.NewQueue[int64, any](client, "orders")
-
-	if os.Args[1] == "worker" {
-		worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
-		orders.Handle(worker, func(ctx context.Context, job *queuebox.Job[int64]) (any, error) {
-			_, err := sqltx.CompleteWith(ctx, db.BeginTxx, sqltx.Postgres, job.Handle, func(ctx context.Context, tx *sqlx.Tx) error {
-				_, err := tx.ExecContext(ctx, "INSERT INTO shipments VALUES ($1)", job.Data)
-				return err
-			})
-			return nil, err
-		})
-		check(worker.Run(ctx))
-		return
+	orders = queuebox.NewQueue[Order, any](client, "orders").WithSettings(queuebox.QueueSettings{MaxAttempts: new(int32(10))})
+	if os.Args[1] == "web" {
+		db.MustExec(schema)
+		http.HandleFunc("POST /orders", postOrder)
+		log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil))
 	}
-
-	db.MustExec(schema)
-	place := func(ctx context.Context, item string) error {
-		tx, err := db.BeginTxx(ctx, nil)
-		if err != nil {
-			return err
-		}
-		defer tx.Rollback()
-		var id int64
-		if err := tx.GetContext(ctx, &id, "INSERT INTO orders (item) VALUES ($1) RETURNING id", item); err != nil {
-			return err
-		}
-		if _, err := orders.EnqueueTx(ctx, sqltx.Wrap(tx, sqltx.Postgres), id); err != nil {
-			return err
-		}
-		if item == "sold-out" {
-			return errors.New("sold out") // rolls back the row and the message
-		}
-		return tx.Commit()
-	}
-	http.HandleFunc("POST /orders", func(w http.ResponseWriter, r *http.Request) {
-		var order struct{ Item string }
-		if err := json.NewDecoder(r.Body).Decode(&order); err != nil {
-			http.Error(w, err.Error(), http.StatusBadRequest)
-		} else if err := place(r.Context(), order.Item); err != nil {
-			http.Error(w, err.Error(), http.StatusInternalServerError)
-		}
-	})
-	go func() { check(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil)) }()
-	<-ctx.Done()
+	ctx, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
+	orders.Handle(worker, ship)
+	check(worker.Run(ctx))
 }
 
 func check(err error) {
