@@ -262,20 +262,25 @@ func (s *Store) checkClock(ctx context.Context) ([]storage.Finding, error) {
 }
 
 func (s *Store) checkMaintenance(ctx context.Context) (found []storage.Finding, err error) {
-	const remedy = `start a replica, or search the replicas' logs for "maintenance"`
+	const remedy = doctor.MaintenanceRemedy
 	now, err := s.Now(ctx)
 	if state, schemaErr := s.inspectSchema(ctx); err != nil || schemaErr != nil || state.err() != nil {
 		return []storage.Finding{doctor.Skipped("the schema is not usable", "correct the schema and run doctor again")}, err
 	}
 	late := now.Add(-5 * time.Minute)
+	waitingBefore := func(end time.Time) doctor.Count {
+		q := tasks(taskIngest, 0, "at", doc("$lt", bson.Timestamp{T: uint32(end.Unix())}))
+		return func() (int64, error) { return s.count(ctx, q) }
+	}
+	// Timestamps have whole seconds, and the rows of the current second must count.
+	found, err = doctor.CheckIngestion(ctx, waitingBefore(now.Add(time.Second)), waitingBefore(late))
+	if err != nil {
+		return nil, err
+	}
 	for _, c := range []struct {
 		query   query
 		finding storage.Finding
 	}{
-		{
-			tasks(taskIngest, 0, "at", doc("$lt", bson.Timestamp{T: uint32(late.Unix())})),
-			doctor.Fault("messages from client transactions not ingested after 5 minutes", remedy),
-		},
 		{tasks(taskFinish, 0, "at", doc("$lt", late)), doctor.Fault("settlements from client transactions not finished after 5 minutes", remedy)},
 		{tasks(taskRefused, 0), doctor.Warning("messages from client transactions that were refused", "run queuebox-server refused list")},
 		{tasks(taskEnd, 0, "at", doc("$lt", now.Add(-time.Hour)), "createTime", doc("$lt", late)), doctor.Warning("messages still unfinished an hour after they expired", remedy)},

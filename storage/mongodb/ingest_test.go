@@ -13,6 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/storagetest"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // outbox is a queue name, a store, and an application that enqueues to that name. The conformance
@@ -42,6 +43,13 @@ func TestIngest(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { test(outbox{s, db, h, name}, t) })
 	}
+}
+
+func TestD21_MessagesThatNoServerReads(t *testing.T) {
+	t.Parallel()
+	db := migrated(t, testdb.MongoDB(t))
+	outbox{db: db, name: "q"}.insert(t.Context(), t, "", "order")
+	require.Regexp(t, "maintenance fault: .* no server reads them: 1; .* another database", faults(t, db.url))
 }
 
 // insert does what mongotx.Enqueue does. The payload is also the idempotency key.

@@ -216,8 +216,10 @@ func TestMigrate_FailsHalfway(t *testing.T) {
 }
 
 func respondToDiagnosis(r faketds.Request) faketds.Response {
-	if strings.Contains(r.Text, "SELECT COUNT(*) FROM queuebox.") || strings.Contains(r.Text, "SELECT DATEDIFF_BIG") {
-		return rows([]string{"n"}, []any{int64(0)})
+	for _, query := range []string{"SELECT COUNT(*) FROM queuebox.", "SELECT COALESCE(MAX(id), 0) FROM queuebox.incoming", "SELECT DATEDIFF_BIG"} {
+		if strings.Contains(r.Text, query) {
+			return rows([]string{"n"}, []any{int64(0)})
+		}
 	}
 	return faketds.Response{}
 }

@@ -38,11 +38,12 @@ func readContents(ctx context.Context, q core.Query, expected *schema.Schema) (c
 	rows, err := q(ctx, checkSQL("objects"))
 	var c contents
 	for _, row := range rows {
-		kind, name, lowerCase := row[0], row[1], row[2]
+		kind := row[0]
+		name := row[1]
 		if kind == "table" && name == schema.VersionTable {
 			c.installed = true
 		}
-		if ours[objectName{trigger: kind == "trigger", lowerCase: lowerCase}] {
+		if ours[objectName{trigger: kind == "trigger", lowerCase: row[2]}] {
 			c.matching = append(c.matching, kind+" "+name)
 		} else {
 			c.others++

@@ -31,6 +31,11 @@ type Database struct {
 	// CompletedFilter is the condition that a query must include to use the completed_finish index:
 	// "AND" followed by the index's predicate. It is empty if the index is not partial.
 	CompletedFilter string
+	// IncomingSeq is the column that numbers the rows of the incoming table. The default is id.
+	IncomingSeq string
+	// SkipLocked is the table hint, if one is needed, with which a read neither waits for uncommitted
+	// rows nor returns them.
+	SkipLocked string
 }
 
 // SQL returns a check that runs a query. Each result row is a finding with four columns: severity,
@@ -122,7 +127,10 @@ func (d *Database) CheckClock(ctx context.Context) (found []storage.Finding, err
 // CheckMaintenance looks for rows that the maintenance jobs should have processed. The jobs write
 // no heartbeat, so such rows are the only evidence that they are not running.
 func (d *Database) CheckMaintenance(ctx context.Context) ([]storage.Finding, error) {
-	const remedy = `start a replica, or search the replicas' logs for "maintenance"`
+	found, err := d.checkIngestion(ctx)
+	if err != nil {
+		return nil, err
+	}
 	// overdue returns an SQL condition that is true if a queue's oldest row in the given table is
 	// more than an hour past its retention period.
 	overdue := func(table, filter string) string {
@@ -130,18 +138,30 @@ func (d *Database) CheckMaintenance(ctx context.Context) ([]storage.Finding, err
 			d.Schema.Prefix, table, d.Schema.NoLock, filter)
 		return fmt.Sprintf("(%s > 0 AND %s > %[1]s + 3600)", fmt.Sprintf(d.Seconds, table+"_retention"), d.age(oldest))
 	}
-	return d.count(ctx,
-		rowCheck{"incoming", "refusal IS NULL AND " + d.age("create_time") + " > 300", Fault(
-			"messages from client transactions not ingested after 5 minutes", remedy)},
+	more, err := d.count(ctx,
 		rowCheck{"message", "state = 3 AND " + d.age("settle_time") + " > 300", Fault(
-			"settlements from client transactions not finished after 5 minutes", remedy)},
+			"settlements from client transactions not finished after 5 minutes", MaintenanceRemedy)},
 		rowCheck{"incoming", "refusal IS NOT NULL", Warning(
 			"messages from client transactions that were refused", `run "queuebox-server refused list", then "refused retry" or "refused discard"`)},
 		rowCheck{"message", "state = 0 AND " + d.age("expire_time") + " > 3600 AND " + d.age("create_time") + " > 3600", Warning(
-			"messages still pending an hour after they expired", remedy)},
+			"messages still pending an hour after they expired", MaintenanceRemedy)},
 		rowCheck{"queue", overdue("completed", d.CompletedFilter) + " OR " + overdue("dead", "AND f.state = 4"), Warning(
-			"queues with messages an hour past their retention period", remedy)},
+			"queues with messages an hour past their retention period", MaintenanceRemedy)},
 	)
+	return append(found, more...), err
+}
+
+func (d *Database) checkIngestion(ctx context.Context) ([]storage.Finding, error) {
+	seq := cmp.Or(d.IncomingSeq, "id")
+	rows := fmt.Sprintf("FROM %sincoming AS t %s WHERE refusal IS NULL", d.Schema.Prefix, d.SkipLocked)
+	last, err := d.Query.Int(ctx, fmt.Sprintf("SELECT COALESCE(MAX(%s), 0) %s", seq, rows))
+	if err != nil {
+		return nil, err
+	}
+	count := func(condition string) Count {
+		return func() (int64, error) { return d.Query.Int(ctx, "SELECT COUNT(*) "+rows+" AND "+condition) }
+	}
+	return CheckIngestion(ctx, count(fmt.Sprintf("%s <= %d", seq, last)), count(d.age("create_time")+" > 300"))
 }
 
 func (d *Database) age(timestamp string) string { return fmt.Sprintf(d.Age, timestamp) }
