@@ -52,6 +52,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.function.Consumer;
+import org.slf4j.MDC;
 
 /** Runs the commands in docs/internals/sdk-conformance.md with the SDK's public API. */
 public final class Driver {
@@ -74,7 +75,8 @@ public final class Driver {
       @JsonProperty("gift_note") String giftNote,
       BigDecimal total,
       @JsonProperty("paid_at") OffsetDateTime paidAt,
-      byte[] receipt) {}
+      byte[] receipt,
+      boolean gift) {}
 
   private Driver() {}
 
@@ -121,11 +123,18 @@ public final class Driver {
       case "enqueue_tx" -> {
         try (var connection = begin();
             var statement = connection.createStatement()) {
-          statement.execute(text(c, "sql"));
+          boolean autoCommit = c.path("autocommit").asBoolean();
+          if (autoCommit) {
+            connection.setAutoCommit(true);
+          } else {
+            statement.execute(text(c, "sql"));
+          }
           var message = message(c, c.get("message"));
           String reference =
               traced(c, () -> target(c, c.get("message")).enqueueIn(connection, message));
-          end(connection, c);
+          if (!autoCommit) {
+            end(connection, c);
+          }
           return Map.of("reference", reference);
         }
       }
@@ -150,6 +159,11 @@ public final class Driver {
             .put("last_error", state.lastError())
             .put("progress", state.progress())
             .put("replaced_by", state.replacedBy())
+            .put("attempt", state.attempt())
+            .put("create_time_ms", epochMillis(state.createTime()))
+            .put("claim_time_ms", epochMillis(state.claimTime()))
+            .put("finish_time_ms", epochMillis(state.finishTime()))
+            .put("refused", state.refused())
             .putPOJO("result", state.result());
       }
       case "declare" -> {
@@ -302,15 +316,17 @@ public final class Driver {
     option(c, "stop_timeout_ms", v -> worker.stopTimeout(millis(v)));
     for (JsonNode q : c.get("queues")) {
       var queue = queue(q, "name");
-      if (q.hasNonNull("settings")) {
-        queue = queue.withSettings(settings(q.get("settings")));
-      }
       worker.concurrency(queue, q.path("concurrency").asInt(1));
       if (!q.path("tasks_only").asBoolean()) {
         handle(queue, q, Map.of());
       }
       for (JsonNode task : q.path("tasks")) {
-        handle(queue.task(task.asText(), codec(q), codec(q)), q, Map.of("task", task.asText()));
+        var target = queue.task(task.asText(), codec(q), codec(q));
+        handle(target, q, Map.of("task", task.asText()));
+        option(
+            q.path("task_timeouts_ms"),
+            task.asText(),
+            v -> worker.handlerTimeout(target, millis(v)));
       }
     }
     if (c.path("background").asBoolean()) {
@@ -325,6 +341,7 @@ public final class Driver {
         queue,
         job -> {
           var started = new HashMap<String, Object>(details);
+          started.put("context", MDC.get("context"));
           started.put("group_key", job.groupKey());
           started.put("batch_key", job.batchKey());
           started.put("batch_queue", job.batchQueue());
@@ -348,6 +365,7 @@ public final class Driver {
       switch (text(s, "do")) {
         case "sleep", "block" ->
             Uninterruptibles.sleepUninterruptibly(s.path("ms").asLong(), MILLISECONDS);
+        case "set_context" -> MDC.put("context", text(s, "value"));
         case "gate" -> awaitGate(s);
         case "await_cancel" -> {
           try {
@@ -470,7 +488,8 @@ public final class Driver {
   }
 
   private JobQueue<Object, Object> queue(JsonNode c, String nameField) {
-    return client.queue(text(c, nameField), codec(c), codec(c));
+    var queue = client.queue(text(c, nameField), codec(c), codec(c));
+    return c.hasNonNull("settings") ? queue.withSettings(settings(c.get("settings"))) : queue;
   }
 
   private JobQueue<Object, Object> target(JsonNode c, JsonNode message) {
@@ -547,6 +566,10 @@ public final class Driver {
 
   private static Duration millis(JsonNode node) {
     return Duration.ofMillis(node.asLong());
+  }
+
+  private static long epochMillis(Instant time) {
+    return time == null ? 0 : time.toEpochMilli();
   }
 
   private static Object value(JsonNode step) {

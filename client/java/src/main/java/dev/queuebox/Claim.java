@@ -1,7 +1,6 @@
 package dev.queuebox;
 
 import java.time.Duration;
-import java.util.List;
 import java.util.concurrent.CompletionException;
 
 /**
@@ -30,7 +29,7 @@ public final class Claim<T, R> extends Job<T> {
 
   /** Completes the message, stores the result unless it is null, and enqueues the follow-ups. */
   public Outcome complete(R result) {
-    return settle(new Settlement.Complete(source.encodeResult(result), List.copyOf(followUps)));
+    return settle(new Settlement.Complete(source.encodeResult(result), followUps));
   }
 
   /** Schedules another attempt after the queue's backoff. The text is truncated to 2,000 bytes. */

@@ -28,8 +28,8 @@ public interface Codec<T> {
    * sorts map keys, writes {@code BigDecimal} as a string, and decodes JSON {@code null} as null.
    *
    * <p>Encoding rejects NaN, infinity, {@code LocalDateTime}, {@code Timestamp} and {@code Future}.
-   * Decoding rejects a number for a time, unless the property has a {@code JsonFormat}, and an
-   * object that lacks a primitive or required field or has a field only in another case style.
+   * Decoding follows Jackson's rules, so a missing property has its default value unless it is
+   * marked as required. A class with one constructor needs the compiler option {@code -parameters}.
    */
   static <T> Codec<T> json(Class<T> type) {
     return json(JsonCodec.MAPPER, type);

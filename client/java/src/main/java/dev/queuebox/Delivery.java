@@ -19,6 +19,7 @@ final class Delivery implements Runnable {
   private final QueueBox client;
   final Route<?, ?> route;
   final Lease lease;
+  private final long timeoutMs;
   private final Consumer<Delivery> onFinish;
   private final AtomicBoolean decided = new AtomicBoolean();
   private final CompletableFuture<Void> settled = new CompletableFuture<>();
@@ -27,10 +28,16 @@ final class Delivery implements Runnable {
   volatile boolean running;
 
   /** The route is null if the worker has no handler for the message. */
-  Delivery(QueueBox client, Route<?, ?> route, Lease lease, Consumer<Delivery> onFinish) {
+  Delivery(
+      QueueBox client,
+      Route<?, ?> route,
+      Lease lease,
+      long timeoutMs,
+      Consumer<Delivery> onFinish) {
     this.client = client;
     this.route = route;
     this.lease = lease;
+    this.timeoutMs = timeoutMs;
     this.onFinish = onFinish;
   }
 
@@ -61,13 +68,17 @@ final class Delivery implements Runnable {
 
   /** Releases the message without running its handler. */
   void skip(long delayMs) {
+    skip(new Settlement.Release(delayMs));
+  }
+
+  void skip(Settlement release) {
     if (decide()) {
-      settle(new Settlement.Release(delayMs));
+      settle(release);
     }
     settled.thenRun(() -> onFinish.accept(this));
   }
 
-  void checkTimeout(long timeoutMs) {
+  void checkTimeout() {
     if (Threads.now() - startTime >= timeoutMs && decide()) {
       String text = "handler timed out after " + timeoutMs + " ms";
       lease.signal.raise(CancelCause.TIMEOUT);
@@ -89,6 +100,10 @@ final class Delivery implements Runnable {
     }
   }
 
+  boolean stuck(long stopTimeoutMs) {
+    return running && lease.signal.olderThan(stopTimeoutMs);
+  }
+
   boolean unsettled() {
     return !settled.isDone();
   }
@@ -108,7 +123,7 @@ final class Delivery implements Runnable {
   private void logFailure(Route.Result result) {
     if (result.settlement() instanceof Settlement.DeadLetter dead) {
       // A decoder's error text can quote the payload.
-      log.atLevel(Settlement.INVALID_RESULT.equals(dead.reasonCode()) ? Level.ERROR : Level.WARN)
+      log.atLevel(Settlement.INVALID_FOLLOW_UP.equals(dead.reasonCode()) ? Level.ERROR : Level.WARN)
           .log(
               "dead-lettering {} with reason code {}; see its last error",
               lease,

@@ -26,7 +26,17 @@ final class EnqueueRecorder implements ClientInterceptor {
     return List.copyOf(messages);
   }
 
-  private synchronized EnqueueResponse add(EnqueueRequest message) {
+  synchronized void clear() {
+    messages.clear();
+  }
+
+  /** Removes this instance, and not an equal message of another transaction. */
+  @SuppressWarnings("ReferenceEquality")
+  synchronized void remove(EnqueueRequest message) {
+    messages.removeIf(recorded -> recorded == message);
+  }
+
+  synchronized EnqueueResponse add(EnqueueRequest message) {
     messages.add(message);
     return EnqueueResponse.newBuilder().setMessageId("test-" + messages.size()).build();
   }

@@ -63,6 +63,13 @@ final class Errors {
     return local(Status.Code.FAILED_PRECONDITION, "CLAIM_LOST", "the claim is lost: " + why);
   }
 
+  static QueueBoxException resultDropped(String subject, String why) {
+    return local(
+        Status.Code.FAILED_PRECONDITION,
+        "RESULT_DROPPED",
+        subject + " completed, but its result was dropped: " + why);
+  }
+
   static QueueBoxException badResponse(String problem) {
     return local(
         Status.Code.INTERNAL,

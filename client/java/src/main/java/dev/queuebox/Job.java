@@ -207,7 +207,7 @@ public sealed class Job<T> permits Claim {
           Arguments.required("queue", queue)
               .encode(message, "follow_ups[" + followUps.size() + "]."));
     } catch (QueueBoxException e) {
-      throw e.asInvalidResult();
+      throw e.asInvalidFollowUp();
     }
   }
 

@@ -29,6 +29,7 @@ import org.slf4j.LoggerFactory;
  */
 public final class JobQueue<T, R> {
   static final String TASK_ATTRIBUTE = "queuebox-task";
+  static final String ANY_TASK = "*";
 
   private static final Logger log = LoggerFactory.getLogger(JobQueue.class);
 
@@ -44,7 +45,7 @@ public final class JobQueue<T, R> {
   /** Empty unless this object is a task. */
   final String task;
 
-  /** What a worker declares, or null. */
+  /** What workers and producers declare, or null. */
   final DeclareQueueRequest settings;
 
   JobQueue(
@@ -85,7 +86,7 @@ public final class JobQueue<T, R> {
   /**
    * Returns a named kind of message in this queue, which is enqueued and handled like a queue. Its
    * messages have the name in the attribute {@code queuebox-task}. In a worker, the tasks of a
-   * queue share its concurrency limit.
+   * queue share its concurrency limit. The name "*" is only for {@link Worker#handle handlers}.
    */
   public <P, V> JobQueue<P, V> task(String name, Codec<P> payload, Codec<V> result) {
     return new JobQueue<>(
@@ -100,10 +101,13 @@ public final class JobQueue<T, R> {
   public Declaration declare(QueueSettings settings) {
     var request = withSettings(settings).settings.toBuilder().setDeferToWorkers(true).build();
     var method = ProducerServiceGrpc.getDeclareQueueMethod();
-    return producer.declared(client.transport.callWithRetries(method, request, true));
+    return Producer.declared(name, client.transport.callWithRetries(method, request, true));
   }
 
-  /** Returns a copy that a worker {@link #declare declares} before its first claim. */
+  /**
+   * Returns a copy with settings. A worker declares them before its first claim. The first enqueue
+   * {@link #declare declares} them in the background, which neither delays nor fails it.
+   */
   public JobQueue<T, R> withSettings(QueueSettings settings) {
     var request = Arguments.required("settings", settings).request.clone().setQueue(name).build();
     return new JobQueue<>(client, name, task, request, enqueueCheck, payloads, results);
@@ -226,7 +230,8 @@ public final class JobQueue<T, R> {
    * Enqueues a message in the caller's transaction. It needs no running server. After the commit, a
    * server assigns the message's ID and creates the queue if it is missing and its policy allows.
    *
-   * @param transaction a connection to the server's database, with auto-commit off
+   * @param transaction a connection to the server's database; in auto-commit mode, the message is
+   *     committed when this method returns
    * @return the reference for {@link #resultByKey} and {@link #cancelByKey}: the message's
    *     idempotency key, which is generated if the message has none
    * @throws QueueBoxException with the code {@code INVALID_ARGUMENT} if the message is invalid; the
@@ -256,7 +261,10 @@ public final class JobQueue<T, R> {
     if (!Arguments.required("job", job).queue().equals(name)) {
       throw Errors.invalid("job", "belongs to queue " + job.queue() + ", not " + name);
     }
-    client.transactions.complete(transaction, job.lease, encodeResult(result), job.followUps);
+    // A tester's job is unknown to every database, even if this queue has a real client.
+    Transactions own = job.lease.client.transactions;
+    Transactions transactions = own.recorded() ? own : client.transactions;
+    transactions.complete(transaction, job.lease, encodeResult(result), job.followUps);
   }
 
   /** Returns a message's state without waiting, or fails with {@code MESSAGE_NOT_FOUND}. */
@@ -273,7 +281,8 @@ public final class JobQueue<T, R> {
    * Waits until a message is completed and returns its result, or null if it has none.
    *
    * @throws QueueBoxException with the reason {@code MESSAGE_DEAD} or {@code MESSAGE_CANCELLED} if
-   *     the message ended in another way, or with the code {@code DEADLINE_EXCEEDED} if it is
+   *     the message ended in another way, with the reason {@code RESULT_DROPPED} if it completed
+   *     but its result could not be stored, or with the code {@code DEADLINE_EXCEEDED} if it is
    *     unfinished after the timeout
    */
   public R result(String id, Duration timeout) {
@@ -407,8 +416,14 @@ public final class JobQueue<T, R> {
 
   private EnqueueRequest build(
       EnqueueRequest.Builder request, NewMessage<? extends T> message, String fieldPrefix) {
+    request.putAllAttributes(task.isEmpty() ? Map.of() : Map.of(TASK_ATTRIBUTE, task));
+    if (request.getAttributesOrDefault(TASK_ATTRIBUTE, "").equals(ANY_TASK)) {
+      throw Errors.invalid("task", "\"*\" is only for handlers; enqueue a task by its name");
+    }
+    if (settings != null) {
+      client.declarer.declareOnce(settings);
+    }
     return request
-        .putAllAttributes(task.isEmpty() ? Map.of() : Map.of(TASK_ATTRIBUTE, task))
         .setContentType(
             message.options.getContentType().isEmpty()
                 ? payloads.contentType()
@@ -426,11 +441,7 @@ public final class JobQueue<T, R> {
   }
 
   ByteString encodeResult(R result) {
-    try {
-      return result == null ? ByteString.EMPTY : Arguments.encode("result", results, result);
-    } catch (QueueBoxException e) {
-      throw e.asInvalidResult();
-    }
+    return result == null ? ByteString.EMPTY : Arguments.encode("result", results, result);
   }
 
   R decodeResult(ByteString result) {

@@ -13,13 +13,11 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.ObjectWriter;
 import com.fasterxml.jackson.databind.SerializationFeature;
-import com.fasterxml.jackson.databind.cfg.CoercionAction;
-import com.fasterxml.jackson.databind.cfg.CoercionInputShape;
 import com.fasterxml.jackson.databind.module.SimpleModule;
 import com.fasterxml.jackson.databind.ser.impl.FailingSerializer;
-import com.fasterxml.jackson.databind.type.LogicalType;
 import com.fasterxml.jackson.datatype.jdk8.Jdk8Module;
 import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
+import com.fasterxml.jackson.module.paramnames.ParameterNamesModule;
 import com.google.common.base.Enums;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
@@ -61,20 +59,10 @@ final class JsonCodec<T> implements Codec<T> {
     Enums.getIfPresent(SerializationFeature.class, "FAIL_ON_ORDER_MAP_BY_INCOMPARABLE_KEY")
         .asSet()
         .forEach(mapper::disable);
-    reject(
-        mapper,
-        LogicalType.Textual,
-        CoercionInputShape.Integer,
-        CoercionInputShape.Float,
-        CoercionInputShape.Boolean);
-    reject(mapper, LogicalType.Boolean, CoercionInputShape.Integer, CoercionInputShape.EmptyString);
-    reject(mapper, LogicalType.Integer, CoercionInputShape.Float, CoercionInputShape.EmptyString);
-    reject(mapper, LogicalType.Float, CoercionInputShape.EmptyString);
     mapper
         .configOverride(BigDecimal.class)
         .setFormat(JsonFormat.Value.forShape(JsonFormat.Shape.STRING));
-    var portable =
-        new SimpleModule("queuebox").setDeserializerModifier(new RequiredFields.Modifier());
+    var portable = new SimpleModule("queuebox");
     portable.addSerializer(
         LocalDateTime.class,
         new FailingSerializer("a LocalDateTime has no offset; use Instant or OffsetDateTime"));
@@ -84,10 +72,9 @@ final class JsonCodec<T> implements Codec<T> {
     portable.addSerializer(
         Future.class, new FailingSerializer("a Future is not a value; wait for its result"));
     return mapper
-        .registerModules(new JavaTimeModule(), new Jdk8Module(), portable)
+        .registerModules(
+            new JavaTimeModule(), new Jdk8Module(), new ParameterNamesModule(), portable)
         .enable(JsonGenerator.Feature.WRITE_BIGDECIMAL_AS_PLAIN)
-        .enable(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
-        .enable(DeserializationFeature.FAIL_ON_NUMBERS_FOR_ENUMS)
         .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
         .disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
         // The order of Map.of differs between processes, and idempotency compares bytes.
@@ -114,13 +101,6 @@ final class JsonCodec<T> implements Codec<T> {
   @Override
   public String contentType() {
     return "application/json";
-  }
-
-  private static void reject(
-      ObjectMapper mapper, LogicalType target, CoercionInputShape... inputs) {
-    for (var input : inputs) {
-      mapper.coercionConfigFor(target).setCoercion(input, CoercionAction.Fail);
-    }
   }
 
   /**

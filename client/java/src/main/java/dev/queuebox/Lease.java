@@ -22,7 +22,7 @@ final class Lease {
   final String token;
   final Signal signal;
   final Checkpoints checkpoints;
-  private final QueueBox client;
+  final QueueBox client;
 
   volatile long durationMs;
 
@@ -189,10 +189,16 @@ final class Lease {
   }
 
   /**
-   * Settles for a caller that cannot handle errors. If the server rejects the settlement, the
-   * message is retried, or dead-lettered if it can never be completed. The future never fails.
+   * Settles for a caller that cannot handle errors. If the server refuses a result, the message is
+   * completed without it. If it can never store a follow-up, the message is dead-lettered. After
+   * any other rejection, it is retried. The future never fails.
    */
-  CompletableFuture<?> settleOrLog(Settlement settlement) {
+  CompletableFuture<Outcome> settleOrLog(Settlement settlement) {
+    if (settlement instanceof Settlement.Complete complete && !complete.resultError().isEmpty()) {
+      // An encoder's error text can quote the result.
+      log.warn(
+          "the result of {} was dropped, because it cannot be stored; see its last error", this);
+    }
     return settleWhenRoom(settlement, 0)
         .exceptionallyCompose(
             thrown -> {
@@ -200,11 +206,16 @@ final class Lease {
               if (!held()) {
                 return CompletableFuture.failedFuture(error);
               }
-              if (settlement instanceof Settlement.Complete
+              if (settlement instanceof Settlement.Complete complete
                   && error instanceof QueueBoxException e
                   && e.permanent()) {
-                log.error("dead-lettering {}: its result was refused: {}", this, e.getMessage());
-                return settle(Settlement.forFailure(e.asInvalidResult()));
+                if (e.field().endsWith("result") && !complete.result().isEmpty()) {
+                  return settleOrLog(Settlement.Complete.withoutResult(e, complete.followUps()));
+                }
+                if (!complete.followUps().isEmpty()) {
+                  log.error("dead-lettering {}: a follow-up was refused: {}", this, e.getMessage());
+                  return settle(Settlement.forFailure(e.asInvalidFollowUp()));
+                }
               }
               log.warn(
                   "{} was rejected for {}; retrying the message: {}",

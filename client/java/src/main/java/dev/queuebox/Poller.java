@@ -5,14 +5,13 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import com.google.common.util.concurrent.RateLimiter;
 import dev.queuebox.v1.DeclareQueueRequest;
 import dev.queuebox.v1.ProducerServiceGrpc;
-import java.util.HashSet;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Semaphore;
-import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.ThreadPoolExecutor;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -27,7 +26,13 @@ final class Poller {
   /** The handlers by task name. The queue's own handler has the empty name. */
   final Map<String, Route<?, ?>> routes = new LinkedHashMap<>();
 
+  /** The timeouts that replace the worker's, by the same names. */
+  final Map<String, Long> timeoutsMs = new HashMap<>();
+
   final Claimer claimer;
+
+  /** What to declare before the first claim, or null. */
+  DeclareQueueRequest settings;
 
   /** Zero until it is configured, which means 1. */
   int concurrency;
@@ -62,6 +67,16 @@ final class Poller {
     return thread.isAlive();
   }
 
+  /** Returns the claims of the stuck handlers if they occupy every slot, and otherwise none. */
+  List<Lease> stuck(long stopTimeoutMs) {
+    List<Lease> leases =
+        deliveries.stream()
+            .filter(delivery -> delivery.stuck(stopTimeoutMs))
+            .map(delivery -> delivery.lease)
+            .toList();
+    return leases.size() < concurrency ? List.of() : leases;
+  }
+
   private void run() {
     try {
       declare();
@@ -84,22 +99,19 @@ final class Poller {
   }
 
   private void declare() {
-    var declared = new HashSet<DeclareQueueRequest>();
+    if (settings == null) {
+      return;
+    }
     stop.attach();
     try {
-      for (var route : routes.values()) {
-        var settings = route.queue().settings;
-        if (settings != null && declared.add(settings)) {
-          var response =
-              client.transport.longPoll(
-                  ProducerServiceGrpc.getDeclareQueueMethod(),
-                  waitMs -> settings,
-                  0,
-                  Long.MAX_VALUE,
-                  error -> claimer.outage = error);
-          route.queue().producer.declared(response);
-        }
-      }
+      var response =
+          client.transport.longPoll(
+              ProducerServiceGrpc.getDeclareQueueMethod(),
+              waitMs -> settings,
+              0,
+              Long.MAX_VALUE,
+              error -> claimer.outage = error);
+      Producer.declared(queue, response);
     } finally {
       stop.detach();
     }
@@ -124,18 +136,16 @@ final class Poller {
 
   private void dispatch(List<Lease> leases) {
     // Register every delivery first, so that a stop releases them even if the executor blocks.
-    var batch =
-        leases.stream()
-            .map(
-                lease ->
-                    new Delivery(
-                        client,
-                        routes.getOrDefault(lease.task(), routes.get("")),
-                        lease,
-                        this::finish))
-            .toList();
+    var batch = leases.stream().map(this::newDelivery).toList();
     deliveries.addAll(batch);
     batch.forEach(this::execute);
+  }
+
+  private Delivery newDelivery(Lease lease) {
+    String task = lease.task();
+    String name = task.isEmpty() || routes.containsKey(task) ? task : JobQueue.ANY_TASK;
+    long timeoutMs = timeoutsMs.getOrDefault(name, worker.timeoutMs);
+    return new Delivery(client, routes.get(name), lease, timeoutMs, this::finish);
   }
 
   private void execute(Delivery delivery) {
@@ -145,10 +155,15 @@ final class Poller {
     }
     if (delivery.route == null) {
       // During a rolling deployment, a newer worker may know the task.
+      String task = delivery.lease.task();
+      String error =
+          task.isEmpty()
+              ? "no handler for messages without a task"
+              : "no handler for task \"" + task + "\"";
       if (warnings.tryAcquire()) {
-        log.warn("releasing {}: no handler for task \"{}\"", delivery.lease, delivery.lease.task());
+        log.warn("releasing {}: {}", delivery.lease, error);
       }
-      delivery.skip(ThreadLocalRandom.current().nextLong(5000, 10_000));
+      delivery.skip(new Settlement.Unhandled(error));
       return;
     }
     try {

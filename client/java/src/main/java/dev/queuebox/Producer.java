@@ -84,7 +84,7 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
     return stateOf(response.getState());
   }
 
-  Declaration declared(DeclareQueueResponse response) {
+  static Declaration declared(String queue, DeclareQueueResponse response) {
     var differences = new ArrayList<Declaration.Difference>();
     for (var d : response.getDifferencesList()) {
       log.warn(
@@ -111,7 +111,12 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
         response.getReasonCode(),
         response.getLastError(),
         response.getProgress(),
-        response.getReplacedBy());
+        response.getReplacedBy(),
+        response.getAttempt(),
+        response.hasCreateTime() ? Arguments.instant(response.getCreateTime()) : null,
+        response.hasClaimTime() ? Arguments.instant(response.getClaimTime()) : null,
+        response.hasFinishTime() ? Arguments.instant(response.getFinishTime()) : null,
+        response.getRefused());
   }
 
   private static MessageState stateOf(dev.queuebox.v1.MessageState state) {
@@ -158,9 +163,14 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
   }
 
   private static ByteString resultOf(WaitMessageResponse response) {
-    String subject = "message " + response.getMessageId();
+    String subject = response.getRefused() ? "the message" : "message " + response.getMessageId();
     return switch (response.getState()) {
-      case MESSAGE_STATE_COMPLETED -> response.getResult();
+      case MESSAGE_STATE_COMPLETED -> {
+        if (response.getReasonCode().equals("result_dropped")) {
+          throw Errors.resultDropped(subject, response.getLastError());
+        }
+        yield response.getResult();
+      }
       case MESSAGE_STATE_DEAD -> {
         String reason = deadReason(response);
         throw new QueueBoxException(

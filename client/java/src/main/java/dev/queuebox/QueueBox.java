@@ -32,6 +32,7 @@ public final class QueueBox implements AutoCloseable {
   final boolean generateKeys;
   final Renewer renewer;
   final Settler settler;
+  final Declarer declarer;
   final Transactions transactions;
   final Set<Worker> workers = ConcurrentHashMap.newKeySet();
 
@@ -45,7 +46,8 @@ public final class QueueBox implements AutoCloseable {
     workerId = options.workerId == null ? defaultWorkerId() : options.workerId;
     renewer = new Renewer(transport, workerId);
     settler = new Settler(transport);
-    transactions = new Transactions(tracing, options.dialect, options.schema);
+    declarer = new Declarer(transport);
+    transactions = new Transactions(tracing, options.dialect, options.schema, options.recorder);
   }
 
   /** Returns a client for the address in {@code QUEUEBOX_SERVER}, or else 127.0.0.1:7420. */
@@ -85,8 +87,9 @@ public final class QueueBox implements AutoCloseable {
 
   /**
    * Stops this client's workers gracefully and closes the connection. Unsettled {@link Claim
-   * claims} are lost, and their messages are redelivered when the leases expire. In a handler, this
-   * method returns at once and the client closes in the background.
+   * claims} are lost, and their messages are redelivered when the leases expire. It waits up to 2 s
+   * for a background declaration. In a handler, this method returns at once and the client closes
+   * in the background.
    */
   @Override
   public void close() {
@@ -96,6 +99,7 @@ public final class QueueBox implements AutoCloseable {
       return;
     }
     workers.forEach(Worker::stopAndWait);
+    declarer.close();
     transport.close();
     renewer.close();
     settler.close();
@@ -131,6 +135,7 @@ public final class QueueBox implements AutoCloseable {
     boolean insecure;
     long deadlineMs = 10_000;
     List<ClientInterceptor> interceptors = List.of();
+    TransactionRecorder recorder;
     private String workerId;
     private boolean generateKeys = true;
     private Dialect dialect;

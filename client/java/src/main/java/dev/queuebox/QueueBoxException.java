@@ -20,8 +20,8 @@ public final class QueueBoxException extends RuntimeException {
   /** True if gRPC, a proxy or the token source produced the error instead of QueueBox. */
   boolean external;
 
-  /** True if a job's result or follow-up can never be stored, so another attempt is useless. */
-  boolean invalidResult;
+  /** True if a job's follow-up can never be stored, so another attempt is useless. */
+  boolean invalidFollowUp;
 
   QueueBoxException(
       Status.Code code,
@@ -89,8 +89,8 @@ public final class QueueBoxException extends RuntimeException {
     return copy;
   }
 
-  QueueBoxException asInvalidResult() {
-    invalidResult = true;
+  QueueBoxException asInvalidFollowUp() {
+    invalidFollowUp = true;
     return this;
   }
 

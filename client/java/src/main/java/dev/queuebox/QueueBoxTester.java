@@ -8,13 +8,20 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.function.Consumer;
+import javax.sql.DataSource;
 
 /**
  * Runs handlers and records enqueues without a server. Payloads and results pass through the
  * queue's codecs. Server rules, such as deduplication and attempt limits, are not applied.
+ *
+ * <p>{@link JobQueue#enqueueIn} and {@link JobQueue#completeIn} run no SQL, so they work on any
+ * database. The tester assumes that their transactions commit, unless it can {@link #watch} them or
+ * the handler throws.
  */
 public final class QueueBoxTester implements AutoCloseable {
   private final EnqueueRecorder recorder = new EnqueueRecorder();
+  private final TransactionRecorder transactions = new TransactionRecorder(recorder);
   private final QueueBox client;
   private int attempt = 1;
   private CancelCause cancelCause;
@@ -26,12 +33,32 @@ public final class QueueBoxTester implements AutoCloseable {
     var builder = QueueBox.builder().workerId("test").generateKeys(false);
     builder.environment = Map.of();
     builder.interceptors = List.of(recorder);
+    builder.recorder = transactions;
     client = builder.connect();
   }
 
   /** Returns a client that records enqueues. Other calls fail with {@code UNIMPLEMENTED}. */
   public QueueBox client() {
     return client;
+  }
+
+  /** Returns a data source whose rollbacks undo the recorded enqueues and completions. */
+  public DataSource watch(DataSource source) {
+    return WatchedConnection.watch(Arguments.required("source", source));
+  }
+
+  /**
+   * Replaces {@link #watch} for a framework integration. During each transactional call, the hook
+   * receives an action, which it must run if the transaction rolls back.
+   */
+  public QueueBoxTester rollbackHook(Consumer<Runnable> hook) {
+    transactions.rollbackHook = Arguments.required("hook", hook);
+    return this;
+  }
+
+  /** Forgets the recorded messages. */
+  public void clear() {
+    recorder.clear();
   }
 
   /** Sets the attempt number of the following jobs. The default is 1. */
@@ -71,7 +98,12 @@ public final class QueueBoxTester implements AutoCloseable {
     if (cancelCause != null) {
       lease.signal.raise(cancelCause);
     }
-    return new Run<>(queue, route.invoke(lease), lease.checkpoints);
+    Route.Result call = route.invoke(lease);
+    Settlement completion = transactions.completions.remove(lease);
+    if (completion != null && call.failure() == null) {
+      call = new Route.Result(completion, null);
+    }
+    return new Run<>(queue, call, lease.checkpoints);
   }
 
   /** Returns the messages that {@link #client} enqueued to a queue or task, as jobs. */
@@ -160,8 +192,15 @@ public final class QueueBoxTester implements AutoCloseable {
       return call.settlement() instanceof Settlement.Retry ? Outcome.RETRIED : Outcome.RELEASED;
     }
 
-    /** Returns the stored result, or null if there is none. */
+    /**
+     * Returns the stored result, or null if there is none.
+     *
+     * @throws QueueBoxException with the reason {@code RESULT_DROPPED} if it could not be encoded
+     */
     public R result() {
+      if (call.settlement() instanceof Settlement.Complete done && !done.resultError().isEmpty()) {
+        throw Errors.resultDropped("the job", done.resultError());
+      }
       return call.settlement() instanceof Settlement.Complete complete
           ? queue.decodeResult(complete.result())
           : null;

@@ -35,8 +35,7 @@ record Route<T, R>(
                 "the transaction that completed the message was rolled back", null),
             null);
       }
-      return new Result(
-          new Settlement.Complete(queue.encodeResult(result), List.copyOf(job.followUps)), null);
+      return new Result(completion(job, result), null);
     } catch (Throwable failure) {
       Settlement settlement = Settlement.forFailure(failure);
       if (lease.signal.cause() == CancelCause.SHUTDOWN
@@ -48,6 +47,15 @@ record Route<T, R>(
     } finally {
       lease.signal.detach();
       MDC.setContextMap(logContext == null ? new HashMap<>() : logContext);
+    }
+  }
+
+  /** The work has succeeded, so a result that cannot be encoded must not repeat it. */
+  private Settlement completion(Job<T> job, R result) {
+    try {
+      return new Settlement.Complete(queue.encodeResult(result), job.followUps);
+    } catch (QueueBoxException e) {
+      return Settlement.Complete.withoutResult(e, job.followUps);
     }
   }
 

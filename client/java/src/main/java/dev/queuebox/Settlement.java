@@ -14,7 +14,7 @@ import java.util.List;
 sealed interface Settlement {
   int MAX_ERROR_BYTES = 2000;
   int MAX_REASON_CODE_BYTES = 255;
-  String INVALID_RESULT = "invalid_result";
+  String INVALID_FOLLOW_UP = "invalid_follow_up";
 
   /** Returns the name that logs and spans use. */
   String operation();
@@ -31,8 +31,8 @@ sealed interface Settlement {
           return new Retry(Errors.report(e.getMessage(), e, false), e.delay().toMillis());
         } else if (cause instanceof SnoozeException e) {
           return new Release(e.delay().toMillis());
-        } else if (cause instanceof QueueBoxException e && e.invalidResult) {
-          return new DeadLetter(INVALID_RESULT, Errors.report(e.toString(), e, false));
+        } else if (cause instanceof QueueBoxException e && e.invalidFollowUp) {
+          return new DeadLetter(INVALID_FOLLOW_UP, Errors.report(e.toString(), e, false));
         }
       }
     } catch (Throwable ignored) {
@@ -41,7 +41,19 @@ sealed interface Settlement {
     return new Retry(Errors.report(Errors.describe(failure), failure, true), null);
   }
 
-  record Complete(ByteString result, List<EnqueueRequest> followUps) implements Settlement {
+  /** The result error is empty unless the result was dropped. */
+  record Complete(ByteString result, String resultError, List<EnqueueRequest> followUps)
+      implements Settlement {
+    Complete(ByteString result, List<EnqueueRequest> followUps) {
+      this(result, "", List.copyOf(followUps));
+    }
+
+    /** Returns the completion of work whose result cannot be stored. */
+    static Complete withoutResult(QueueBoxException cause, List<EnqueueRequest> followUps) {
+      String error = Errors.sanitize(cause.getMessage(), MAX_ERROR_BYTES);
+      return new Complete(ByteString.EMPTY, error, List.copyOf(followUps));
+    }
+
     @Override
     public String operation() {
       return "complete";
@@ -49,7 +61,7 @@ sealed interface Settlement {
 
     @Override
     public SettleItem toItem(Lease lease, Tracing tracing) {
-      var request = CompleteRequest.newBuilder().setResult(result);
+      var request = CompleteRequest.newBuilder().setResult(result).setResultError(resultError);
       request.addAllFollowUps(tracing.inject(followUps));
       request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
       return SettleItem.newBuilder().setComplete(request).build();
@@ -99,6 +111,22 @@ sealed interface Settlement {
     @Override
     public SettleItem toItem(Lease lease, Tracing tracing) {
       var request = ReleaseRequest.newBuilder().setDelayMs(delayMs);
+      request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
+      return SettleItem.newBuilder().setRelease(request).build();
+    }
+  }
+
+  /** A release of a message for which this worker has no handler. The server sets the delay. */
+  record Unhandled(String error) implements Settlement {
+    @Override
+    public String operation() {
+      return "release";
+    }
+
+    @Override
+    public SettleItem toItem(Lease lease, Tracing tracing) {
+      var request = ReleaseRequest.newBuilder();
+      request.setUnhandledError(Errors.sanitize(error, MAX_ERROR_BYTES));
       request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
       return SettleItem.newBuilder().setRelease(request).build();
     }

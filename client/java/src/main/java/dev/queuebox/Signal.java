@@ -8,6 +8,7 @@ final class Signal {
   private final Executor callbacks;
   private final CompletableFuture<CancelCause> future = new CompletableFuture<>();
   private CancelCause cause;
+  private long raiseTime;
   private Thread thread;
 
   Signal(Executor callbacks) {
@@ -19,6 +20,7 @@ final class Signal {
       return;
     }
     cause = reason;
+    raiseTime = Threads.now();
     if (thread != null) {
       thread.interrupt();
     }
@@ -27,6 +29,11 @@ final class Signal {
 
   synchronized CancelCause cause() {
     return cause;
+  }
+
+  /** Returns whether the signal was raised at least this long ago. */
+  synchronized boolean olderThan(long millis) {
+    return cause != null && Threads.now() - raiseTime >= millis;
   }
 
   CompletableFuture<CancelCause> future() {

@@ -14,16 +14,29 @@ final class Transactions {
   private final Tracing tracing;
   private final Dialect dialect;
   private final String schema;
+  private final TransactionRecorder recorder;
 
-  /** A null dialect is detected from each connection. A null schema selects the default. */
-  Transactions(Tracing tracing, Dialect dialect, String schema) {
+  /**
+   * A null dialect is detected from each connection. A null schema selects the default. The
+   * recorder is null except in a tester, where it replaces the statements.
+   */
+  Transactions(Tracing tracing, Dialect dialect, String schema, TransactionRecorder recorder) {
     this.tracing = tracing;
     this.dialect = dialect;
     this.schema = schema;
+    this.recorder = recorder;
+  }
+
+  boolean recorded() {
+    return recorder != null;
   }
 
   /** Returns the message's idempotency key. */
   String enqueue(Connection connection, EnqueueRequest message) throws SQLException {
+    Arguments.required("transaction", connection);
+    if (recorded()) {
+      return recorder.enqueue(connection, withKey(message));
+    }
     Routines routines = routines(connection);
     Throwable failure = null;
     var span = tracing.startEnqueue(message.getQueue(), 1);
@@ -39,17 +52,29 @@ final class Transactions {
 
   private String enqueue(Routines routines, EnqueueRequest message, Map<String, Object> inherited)
       throws SQLException {
-    String key =
-        message.getIdempotencyKey().isEmpty()
-            ? Producer.newKey("tx-")
-            : message.getIdempotencyKey();
-    routines.enqueue(message.toBuilder().setIdempotencyKey(key).build(), inherited);
-    return key;
+    EnqueueRequest keyed = withKey(message);
+    routines.enqueue(keyed, inherited);
+    return keyed.getIdempotencyKey();
+  }
+
+  private static EnqueueRequest withKey(EnqueueRequest message) {
+    return message.getIdempotencyKey().isEmpty()
+        ? message.toBuilder().setIdempotencyKey(Producer.newKey("tx-")).build()
+        : message;
   }
 
   void complete(
       Connection connection, Lease lease, ByteString result, List<EnqueueRequest> followUps)
       throws SQLException {
+    if (Arguments.required("transaction", connection).getAutoCommit()) {
+      throw Errors.invalid(
+          "transaction", "is in auto-commit mode; call setAutoCommit(false) first");
+    }
+    if (recorded()) {
+      lease.beginTransaction();
+      recorder.complete(connection, lease, new Settlement.Complete(result, followUps));
+      return;
+    }
     Routines routines = routines(connection);
     try {
       lease.beginTransaction();
@@ -95,10 +120,6 @@ final class Transactions {
   }
 
   private Routines routines(Connection connection) throws SQLException {
-    if (Arguments.required("transaction", connection).getAutoCommit()) {
-      throw Errors.invalid(
-          "transaction", "is in auto-commit mode; call setAutoCommit(false) first");
-    }
     return new Routines(connection, dialect == null ? detect(connection) : dialect, schema);
   }
 

@@ -9,6 +9,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
@@ -33,7 +34,8 @@ public final class Worker implements AutoCloseable {
   Executor executor;
   long leaseMs;
   private Consumer<QueueBoxException> onFailure = error -> {};
-  private long timeoutMs = Duration.ofMinutes(30).toMillis();
+  private Consumer<Boolean> onStuck = stuck -> {};
+  long timeoutMs = Duration.ofMinutes(30).toMillis();
   private long stopTimeoutMs = 30_000;
 
   private final List<Poller> pollers = new CopyOnWriteArrayList<>();
@@ -43,13 +45,18 @@ public final class Worker implements AutoCloseable {
   private volatile Thread failureCallback;
   private boolean started;
 
+  // Only the supervisor's thread uses these fields.
+  private boolean reportedStuck;
+  private CompletableFuture<?> stuckCallback = CompletableFuture.completedFuture(null);
+
   Worker(QueueBox client) {
     this.client = client;
   }
 
   /**
-   * Sets the one handler of a queue or task. A queue's handler receives the messages that match no
-   * task. Without it, they are released for 5 to 10 s, for a worker that knows the task.
+   * Sets the one handler of a queue or task. A queue's handler receives only messages without a
+   * task, and that of the task "*" receives every task that has no handler of its own. Any other
+   * message is released with an error, for a worker that can handle it.
    */
   public <T, R> Worker handle(JobQueue<T, R> queue, Handler<T, ? extends R> handler) {
     var route = new Route<>(queue, handler, middleware);
@@ -108,6 +115,16 @@ public final class Worker implements AutoCloseable {
     return this;
   }
 
+  /**
+   * Sets a callback that receives true when the worker becomes {@link State#STUCK stuck}, and false
+   * when it recovers. It runs on another thread, and may stop the worker or exit the JVM.
+   */
+  public Worker onStuck(Consumer<Boolean> callback) {
+    requireNotStarted();
+    onStuck = Arguments.required("on_stuck", callback);
+    return this;
+  }
+
   /** Returns the worker's state, for health checks. It does not call the server. */
   public WorkerStatus status() {
     int running = (int) deliveries().filter(delivery -> delivery.running).count();
@@ -116,6 +133,10 @@ public final class Worker implements AutoCloseable {
     } else if (stopRequested.getCount() == 0) {
       return new WorkerStatus(
           client.workers.contains(this) ? State.STOPPING : State.STOPPED, null, running);
+    }
+    QueueBoxException stuck = stuckError();
+    if (stuck != null) {
+      return new WorkerStatus(State.STUCK, stuck, running);
     }
     boolean answered = !pollers.isEmpty();
     for (Poller poller : pollers) {
@@ -163,6 +184,13 @@ public final class Worker implements AutoCloseable {
   public Worker handlerTimeout(Duration timeout) {
     requireNotStarted();
     timeoutMs = Arguments.positiveMillis("timeout", timeout);
+    return this;
+  }
+
+  /** Sets the timeout of one handler, which is a task's or the queue's own. */
+  public Worker handlerTimeout(JobQueue<?, ?> queue, Duration timeout) {
+    long millis = Arguments.positiveMillis("timeout", timeout);
+    poller(queue).timeoutsMs.put(queue.task, millis);
     return this;
   }
 
@@ -215,6 +243,11 @@ public final class Worker implements AutoCloseable {
     requireNotStarted();
     if (pollers.isEmpty() || pollers.stream().anyMatch(poller -> poller.routes.isEmpty())) {
       throw Errors.invalid("handler", "is missing; call handle before starting the worker");
+    }
+    for (Poller poller : pollers) {
+      if (!poller.routes.keySet().containsAll(poller.timeoutsMs.keySet())) {
+        throw Errors.invalid("timeout", "is set for a handler that " + poller + " does not have");
+      }
     }
     started = true;
     client.workers.add(this);
@@ -271,7 +304,18 @@ public final class Worker implements AutoCloseable {
 
   private Poller poller(JobQueue<?, ?> queue) {
     requireNotStarted();
-    String name = Arguments.required("queue", queue).name();
+    Poller poller = poller(Arguments.required("queue", queue).name());
+    if (queue.settings != null) {
+      if (poller.settings != null && !poller.settings.equals(queue.settings)) {
+        throw Errors.invalid(
+            "settings", "are shared by all tasks, and others are already set for " + poller);
+      }
+      poller.settings = queue.settings;
+    }
+    return poller;
+  }
+
+  private Poller poller(String name) {
     for (Poller poller : pollers) {
       if (poller.queue.equals(name)) {
         return poller;
@@ -316,9 +360,10 @@ public final class Worker implements AutoCloseable {
       if (stopRequested.getCount() > 0) {
         pollers.forEach(Poller::start);
       }
-      while (!Uninterruptibles.awaitUninterruptibly(
-          stopRequested, Threads.clamp(timeoutMs / 20, 5, 1000), MILLISECONDS)) {
-        deliveries().forEach(delivery -> delivery.checkTimeout(timeoutMs));
+      long intervalMs = scanIntervalMs();
+      while (!Uninterruptibles.awaitUninterruptibly(stopRequested, intervalMs, MILLISECONDS)) {
+        deliveries().forEach(Delivery::checkTimeout);
+        reportStuck();
       }
       long start = Threads.now();
       log.info(
@@ -340,10 +385,59 @@ public final class Worker implements AutoCloseable {
     }
   }
 
+  private long scanIntervalMs() {
+    long shortest =
+        pollers.stream()
+            .flatMap(poller -> poller.timeoutsMs.values().stream())
+            .reduce(Math.min(timeoutMs, stopTimeoutMs), Math::min);
+    return Threads.clamp(shortest / 20, 5, 1000);
+  }
+
+  /** Returns null unless all the slots of a queue are stuck. */
+  private QueueBoxException stuckError() {
+    for (Poller poller : pollers) {
+      List<Lease> leases = poller.stuck(stopTimeoutMs);
+      if (!leases.isEmpty()) {
+        return Errors.local(
+            Status.Code.FAILED_PRECONDITION,
+            "",
+            "every handler of "
+                + poller
+                + " still runs after its cancellation: "
+                + leases
+                + "; restart the process, and give blocking calls a timeout");
+      }
+    }
+    return null;
+  }
+
+  private void reportStuck() {
+    QueueBoxException error = stuckError();
+    boolean stuck = error != null;
+    if (stuck == reportedStuck) {
+      return;
+    }
+    reportedStuck = stuck;
+    if (stuck) {
+      log.error("worker {} is stuck: {}", client.workerId, error.getMessage());
+    } else {
+      log.info("worker {} is no longer stuck", client.workerId);
+    }
+    // The chain keeps the calls in order.
+    stuckCallback =
+        stuckCallback
+            .thenRunAsync(() -> onStuck.accept(stuck), client.transport.callbacks)
+            .exceptionally(
+                e -> {
+                  log.error("the onStuck callback failed", e);
+                  return null;
+                });
+  }
+
   private void awaitDeliveries(long end, Predicate<Delivery> pending) {
     while (Threads.now() < end
         && (pollers.stream().anyMatch(Poller::alive) || deliveries().anyMatch(pending))) {
-      deliveries().forEach(delivery -> delivery.checkTimeout(timeoutMs));
+      deliveries().forEach(Delivery::checkTimeout);
       Uninterruptibles.sleepUninterruptibly(Math.min(10, end - Threads.now()), MILLISECONDS);
     }
   }

@@ -3,7 +3,7 @@ package dev.queuebox;
 /**
  * The state of a worker at one moment.
  *
- * @param error why the worker is failed or disconnected, or null
+ * @param error why the worker is failed, stuck or disconnected, or null
  * @param running the number of handlers that are running
  */
 public record WorkerStatus(State state, QueueBoxException error, int running) {
@@ -15,6 +15,11 @@ public record WorkerStatus(State state, QueueBoxException error, int running) {
     RUNNING,
     /** Claims fail with a transient error. The worker keeps trying. */
     DISCONNECTED,
+    /**
+     * Every slot of a queue has a handler that still runs a stop timeout after its cancellation.
+     * The worker recovers if one returns.
+     */
+    STUCK,
     /** The worker claims no more messages and waits for its handlers. */
     STOPPING,
     /** The worker has stopped on request. */

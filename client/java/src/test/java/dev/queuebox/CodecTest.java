@@ -40,19 +40,9 @@ class CodecTest {
   @ParameterizedTest
   @CsvSource({
     "int, 1 2",
-    "int, 1.5",
-    "int, \"\"",
-    "boolean, 2",
-    "java.lang.String, 1",
-    "java.lang.String, true",
-    "java.time.DayOfWeek, 1",
-    "java.time.DayOfWeek, \"1\"",
-    "java.time.Instant, 1896091200000",
-    "java.time.Instant, \"1896091200000\"",
-    "java.time.Instant, \"\"",
-    "java.time.Instant, \"2030-01-31T12:00:00\"",
-    "java.time.OffsetDateTime, 1896091200000",
-    "java.time.Duration, 1500"
+    "int, \"many\"",
+    "java.lang.String, {}",
+    "java.time.Instant, \"2030-01-31T12:00:00\""
   })
   void valueOfTheWrongTypeIsRejected(Class<?> type, String json) {
     assertThrows(IOException.class, () -> Codec.json(type).decode(json.getBytes(UTF_8)));
@@ -104,18 +94,13 @@ class CodecTest {
     assertEquals(line, codec.decode(codec.encode(line)));
   }
 
-  @ParameterizedTest
-  @CsvSource(
-      delimiter = '|',
-      value = {
-        "{}|required field count",
-        "{\"Count\":1}|count is missing, but the payload has Count",
-        "{\"count\":1,\"unit_price\":2}|unitPrice is missing, but the payload has unit_price"
-      })
-  void missingOrMisspelledFieldIsNamed(String json, String text) {
-    var error =
-        assertThrows(IOException.class, () -> Codec.json(Line.class).decode(json.getBytes(UTF_8)));
-    assertTrue(error.getMessage().contains(text), error.getMessage());
+  record Strict(@JsonProperty(required = true) int count) {}
+
+  @Test
+  void missingFieldHasItsDefaultUnlessItIsRequired() throws IOException {
+    byte[] json = "{\"Count\":1}".getBytes(UTF_8);
+    assertEquals(new Line(0, null), Codec.json(Line.class).decode(json));
+    assertThrows(IOException.class, () -> Codec.json(Strict.class).decode(json));
   }
 
   @Test

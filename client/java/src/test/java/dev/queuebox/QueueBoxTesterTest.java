@@ -2,14 +2,22 @@ package dev.queuebox;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
+import com.google.common.reflect.Reflection;
 import java.io.IOException;
+import java.lang.reflect.InvocationHandler;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import javax.sql.DataSource;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class QueueBoxTesterTest {
   @AutoClose private final QueueBoxTester tester = new QueueBoxTester();
@@ -113,5 +121,57 @@ class QueueBoxTesterTest {
             .cancel(CancelCause.SHUTDOWN)
             .run(queue, "a", job -> new CompletableFuture<String>().get());
     assertEquals(Outcome.RELEASED, run.outcome());
+  }
+
+  @Test
+  void rollbackUndoesTransactionalEnqueues() throws SQLException {
+    try (var connection = tester.watch(emptyDatabase()).getConnection()) {
+      queue.enqueueIn(connection, "rolled back");
+      connection.rollback();
+      queue.enqueueIn(connection, "kept");
+      var savepoint = connection.setSavepoint();
+      queue.enqueueIn(connection, "undone");
+      connection.rollback(savepoint);
+      connection.commit();
+      queue.enqueueIn(connection, "abandoned");
+    }
+    assertEquals(List.of("kept"), tester.enqueued(queue).stream().map(Job::data).toList());
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void handlerCompletesInItsTransaction(boolean commit) {
+    var source = tester.watch(emptyDatabase());
+    var run =
+        tester.run(
+            queue,
+            "a",
+            job -> {
+              try (var connection = source.getConnection()) {
+                job.followUp(queue, "next");
+                queue.completeIn(connection, job, "done");
+                if (commit) {
+                  connection.commit();
+                }
+              }
+              return "ignored";
+            });
+    assertEquals(commit ? Outcome.COMPLETED : Outcome.RETRIED, run.outcome());
+    assertEquals(commit ? "done" : null, run.result());
+    assertEquals(commit ? 1 : 0, run.followUps(queue).size());
+  }
+
+  /** Returns a data source that has transactions but refuses every statement. */
+  private static DataSource emptyDatabase() {
+    InvocationHandler connection =
+        (proxy, method, arguments) ->
+            switch (method.getName()) {
+              case "getAutoCommit" -> false;
+              case "setSavepoint" -> Reflection.newProxy(Savepoint.class, (p, m, a) -> null);
+              case "commit", "rollback", "close" -> null;
+              default -> throw new SQLException(method.getName());
+            };
+    return Reflection.newProxy(
+        DataSource.class, (p, m, a) -> Reflection.newProxy(Connection.class, connection));
   }
 }

@@ -7,6 +7,8 @@ import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import dev.queuebox.v1.ClaimedMessage;
+import dev.queuebox.v1.Message;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
 import java.sql.Connection;
@@ -25,9 +27,8 @@ import org.junit.jupiter.api.Test;
 
 /** Checks the calls to SQL Server without one. Each call first reports an update count. */
 class SqlServerTest {
-  @AutoClose private final QueueBoxTester tester = new QueueBoxTester();
-  private final JobQueue<String, String> queue =
-      tester.client().queue("q", String.class, String.class);
+  @AutoClose private final QueueBox client = QueueBox.connect("127.0.0.1:1");
+  private final JobQueue<String, String> queue = client.queue("q", String.class, String.class);
   private final Connection connection = fake(Connection.class);
 
   private String product = "Microsoft SQL Server";
@@ -88,8 +89,9 @@ class SqlServerTest {
   }
 
   private Job<String> job() {
-    queue.enqueue("a");
-    return tester.enqueued(queue).get(0);
+    var message = Message.newBuilder().setMessageId("test").setQueue("q");
+    var claimed = ClaimedMessage.newBuilder().setMessage(message).setLeaseRemainingMs(600_000);
+    return new Job<>(new Lease(client, claimed.build(), Threads.now()), "a");
   }
 
   @Test

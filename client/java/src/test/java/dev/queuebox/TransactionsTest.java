@@ -272,9 +272,9 @@ class TransactionsTest {
   }
 
   @Test
-  void autoCommitIsRefused() throws SQLException {
+  void autoCommitEnqueuesButCannotComplete() throws SQLException {
     connection.setAutoCommit(true);
-    ArgumentsTest.assertInvalid("transaction", () -> queue.enqueueIn(connection, "b"));
+    assertEquals(MessageState.PENDING, queue.stateByKey(queue.enqueueIn(connection, "b")).state());
     ArgumentsTest.assertInvalid("transaction", () -> queue.completeIn(connection, claim, null));
     assertEquals(Outcome.RELEASED, claim.release());
   }

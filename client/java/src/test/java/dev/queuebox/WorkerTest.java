@@ -20,6 +20,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
@@ -372,9 +373,12 @@ class WorkerTest {
   }
 
   @Test
-  void tasksHaveTheirOwnTypesAndTheQueueHandlesTheRest() {
+  void tasksHaveTheirOwnTypesAndTheWildcardHandlesTheRest() {
     var square = queue.task("square", Integer.class, Integer.class);
-    worker.handle(square, 2, job -> job.data() * job.data()).handle(queue, Job::task);
+    worker.handle(square, 2, job -> job.data() * job.data()).handle(queue, job -> "plain");
+    var any = queue.task("*", String.class);
+    worker.handle(any, Job::task);
+    ArgumentsTest.assertInvalid("task", () -> any.enqueue("a"));
     ArgumentsTest.assertInvalid("task", () -> worker.handle(square, Job::data));
     ArgumentsTest.assertInvalid("concurrency", () -> worker.concurrency(queue, 3));
     worker.start();
@@ -386,10 +390,11 @@ class WorkerTest {
   void unknownTaskIsKeptForAnotherWorker() {
     var unknown = queue.task("new", String.class).enqueue(NewMessage.of("a").maxAttempts(1));
     var known = queue.task("old", Integer.class);
-    worker.handle(known, Job::data).start();
+    worker.handle(known, Job::data).handle(queue, Job::data).start();
     assertEquals(1, known.enqueue(1).result(WAIT));
     worker.stop();
     assertEquals(MessageState.PENDING, unknown.state().state());
+    assertTrue(unknown.state().lastError().contains("no handler for task \"new\""));
   }
 
   @Test
@@ -401,10 +406,7 @@ class WorkerTest {
       Threads.sleep(10);
     }
     var sent = queue.enqueue("a");
-    sent.result(WAIT);
-    assertEquals(
-        new MessageStatus<>(sent.id(), MessageState.COMPLETED, true, "3 1", "", "", "", "", ""),
-        sent.state());
+    assertEquals("3 1", sent.result(WAIT));
     assertEquals(
         new Declaration(false, List.of(new Declaration.Difference("max_attempts", "4", "3"))),
         queue.declare(new QueueSettings().maxAttempts(4)));
@@ -435,22 +437,71 @@ class WorkerTest {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"unencodable", "large", "follow-up"})
-  void resultThatCanNeverBeStoredIsDeadLettered(String kind) {
+  @ValueSource(strings = {"unencodable", "large"})
+  void resultThatCannotBeStoredIsDropped(String kind) {
     var untyped = server.client.queue(queue.name(), Object.class);
+    var next = server.newQueue();
     var sent = untyped.enqueue(kind);
     worker
         .handle(
             untyped,
             job -> {
-              if (kind.equals("follow-up")) {
-                job.followUp(untyped, Double.NaN);
-              }
+              job.followUp(next, "kept");
               return kind.equals("large") ? "x".repeat(1 << 20) : new Object();
             })
         .start();
+    assertEquals(
+        "RESULT_DROPPED", assertThrows(QueueBoxException.class, () -> sent.result(WAIT)).reason());
+    assertEquals(MessageState.COMPLETED, sent.state().state());
+    assertEquals("kept", next.claim(1, WAIT).get(0).data());
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void followUpThatCannotBeStoredDeadLettersTheMessage(boolean large) {
+    var untyped = server.client.queue(queue.name(), Object.class);
+    var sent = untyped.enqueue("a");
+    Object data = large ? "x".repeat(1 << 20) : Double.NaN;
+    worker.consume(untyped, job -> job.followUp(untyped, data)).start();
     assertThrows(QueueBoxException.class, () -> sent.result(WAIT));
-    assertEquals("invalid_result", sent.state().reasonCode());
+    assertEquals("invalid_follow_up", sent.state().reasonCode());
+  }
+
+  @Test
+  void taskTimesOutAndItsWorkerIsStuckUntilItReturns() throws InterruptedException {
+    var task = queue.task("hang", String.class);
+    var sent = task.enqueue(NewMessage.of("a").maxAttempts(1));
+    var finish = new CompletableFuture<Void>();
+    var changes = new LinkedBlockingQueue<Boolean>();
+    worker
+        .consume(task, job -> finish.join())
+        .handlerTimeout(task, Duration.ofMillis(1))
+        .stopTimeout(Duration.ofMillis(1))
+        .onStuck(changes::add)
+        .start();
+    assertTrue(changes.take());
+    assertEquals(WorkerStatus.State.STUCK, worker.status().state());
+    assertTrue(worker.status().error().getMessage().contains(sent.id()));
+    finish.complete(null);
+    assertFalse(changes.take());
+    assertTrue(worker.status().healthy());
+  }
+
+  @Test
+  void tasksCannotHaveDifferentSettings() {
+    var first = queue.withSettings(new QueueSettings().maxAttempts(1)).task("a", String.class);
+    var second = queue.withSettings(new QueueSettings().maxAttempts(2)).task("b", String.class);
+    worker.handle(first, Job::data);
+    ArgumentsTest.assertInvalid("settings", () -> worker.handle(second, Job::data));
+  }
+
+  @Test
+  void producerDeclaresItsSettings() {
+    try (var client = server.builder().connect()) {
+      var settings = new QueueSettings().maxAttempts(3);
+      client.queue(queue.name(), String.class).withSettings(settings).enqueue("a");
+    }
+    assertEquals(3, queue.claim(1, WAIT).get(0).maxAttempts());
   }
 
   @Test
