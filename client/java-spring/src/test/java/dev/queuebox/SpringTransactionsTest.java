@@ -6,9 +6,17 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.zaxxer.hikari.HikariDataSource;
 import dev.queuebox.spring.QueueBoxHandler;
 import dev.queuebox.spring.QueueBoxTemplate;
+import jakarta.persistence.Entity;
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.Id;
+import jakarta.persistence.PostUpdate;
+import jakarta.persistence.Transient;
 import java.nio.file.Path;
+import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -18,6 +26,8 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -25,22 +35,31 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
+import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.EnableAsync;
 import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.event.TransactionalEventListener;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
 class SpringTransactionsTest {
+  private static final String MANUAL_COMMIT = "--spring.datasource.hikari.auto-commit=false";
+  private static final String POOL_TIMEOUT = "--spring.datasource.hikari.connection-timeout=10000";
+
   private static SpringApps apps;
+  private static ConfigurableApplicationContext worker;
 
   /** The applications, by the auto-commit setting of their pools. */
   private static final Map<Boolean, ConfigurableApplicationContext> contexts = new HashMap<>();
@@ -65,6 +84,22 @@ class SpringTransactionsTest {
       return bean(QueueBoxTemplate.class);
     }
 
+    /** Runs an action while the pool has only one connection for it. */
+    void withOneConnection(Runnable action) throws SQLException {
+      var pool = bean(HikariDataSource.class);
+      var taken = new ArrayList<Connection>();
+      try {
+        while (taken.size() < pool.getMaximumPoolSize() - 1) {
+          taken.add(pool.getConnection());
+        }
+        action.run();
+      } finally {
+        for (Connection connection : taken) {
+          connection.close();
+        }
+      }
+    }
+
     TransactionTemplate transaction() {
       return new TransactionTemplate(
           name().startsWith("JPA")
@@ -77,6 +112,41 @@ class SpringTransactionsTest {
 
     void write(String value) {
       bean(JdbcTemplate.class).update("INSERT INTO writes VALUES (?)", value);
+    }
+  }
+
+  record Placed(String queue, TransactionTemplate transaction) {}
+
+  @EnableAsync
+  static class Service {
+    @Autowired QueueBoxTemplate template;
+
+    @Async
+    CompletableFuture<String> enqueueLater(String queue) {
+      return CompletableFuture.completedFuture(template.enqueue(queue, "async"));
+    }
+  }
+
+  static class Listener {
+    @Autowired QueueBoxTemplate template;
+
+    @TransactionalEventListener
+    void afterCommit(Placed event) {
+      template.enqueue(event.queue(), "listener");
+      event.transaction().execute(tx -> template.enqueue(event.queue(), "service"));
+      template.enqueue(event.queue(), "after the service");
+    }
+  }
+
+  @Entity(name = "stock")
+  static class Stock {
+    @Id String id;
+    int amount;
+    @Transient Runnable listener = () -> {};
+
+    @PostUpdate
+    void updated() {
+      listener.run();
     }
   }
 
@@ -117,19 +187,25 @@ class SpringTransactionsTest {
   @BeforeAll
   static void start(@TempDir Path directory) throws Exception {
     apps = new SpringApps(directory);
-    contexts.put(true, apps.full().run());
+    // The applications that enqueue have no server.
+    String offline = "--queuebox.server=127.0.0.1:1";
+    contexts.put(true, apps.full(Listener.class, Service.class).run(offline, POOL_TIMEOUT));
     contexts.put(
-        false,
-        apps.full(Handlers.class)
-            .run(
-                "--spring.datasource.hikari.auto-commit=false",
-                "--queuebox.queues.leaking.min-backoff=1ms"));
+        false, apps.full(Listener.class, Service.class).run(offline, POOL_TIMEOUT, MANUAL_COMMIT));
+    worker =
+        apps.full(Handlers.class).run(MANUAL_COMMIT, "--queuebox.queues.leaking.min-backoff=1ms");
+    Setup.JDBC
+        .bean(JdbcTemplate.class)
+        .execute("CREATE TABLE stock (id text PRIMARY KEY, amount int)");
     Setup.JDBC.bean(JdbcTemplate.class).execute("CREATE TABLE writes (value text)");
   }
 
   @AfterAll
   static void stop() throws SQLException {
     contexts.values().forEach(ConfigurableApplicationContext::close);
+    if (worker != null) {
+      worker.close();
+    }
     if (apps != null) {
       apps.close();
     }
@@ -193,38 +269,115 @@ class SpringTransactionsTest {
             setup.template().enqueue(queue, "afterCompletion");
           }
         };
-    setup
-        .transaction()
-        .executeWithoutResult(
-            tx -> TransactionSynchronizationManager.registerSynchronization(callbacks));
+    setup.withOneConnection(
+        () ->
+            setup
+                .transaction()
+                .executeWithoutResult(
+                    tx -> TransactionSynchronizationManager.registerSynchronization(callbacks)));
     assertEquals(Set.of("beforeCommit", "afterCommit", "afterCompletion"), delivered());
   }
 
   @ParameterizedTest
   @EnumSource
-  void refusesToJoinAFinishedTransaction(Setup setup) throws Exception {
-    var refusals = new ArrayList<Throwable>();
-    var listener =
-        new TransactionSynchronization() {
-          @Override
-          public void afterCompletion(int status) {
-            var inner = setup.transaction();
-            try {
-              inner.execute(tx -> setup.template().enqueue(queue, "joined"));
-            } catch (IllegalTransactionStateException e) {
-              refusals.add(e);
-            }
-            inner.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
-            inner.execute(tx -> setup.template().enqueue(queue, "new"));
-          }
-        };
+  void deliversMessagesFromAListenerAndItsServiceOnlyAfterACommit(Setup setup) throws Exception {
+    var event = new Placed(queue, setup.transaction());
     setup
         .transaction()
         .executeWithoutResult(
-            tx -> TransactionSynchronizationManager.registerSynchronization(listener));
-    assertEquals(Set.of("new"), delivered());
-    assertEquals(1, refusals.size());
-    assertMentions(refusals.get(0), "REQUIRES_NEW");
+            tx -> {
+              setup.context().publishEvent(event);
+              tx.setRollbackOnly();
+            });
+    assertEquals(Set.of(), delivered());
+    for (boolean readOnly : List.of(false, true)) {
+      var transaction = setup.transaction();
+      transaction.setReadOnly(readOnly);
+      setup.withOneConnection(
+          () -> transaction.executeWithoutResult(tx -> setup.context().publishEvent(event)));
+      assertEquals(Set.of("listener", "service", "after the service"), delivered());
+    }
+  }
+
+  @ParameterizedTest
+  @EnumSource(names = {"JPA", "JPA_WITHOUT_AUTO_COMMIT"})
+  void enqueuesWithoutATransaction(Setup setup) throws Exception {
+    setup.template().enqueue(queue, "plain");
+    setup.bean(Service.class).enqueueLater(queue).join();
+    // As in a web request, the session keeps its connection after the transaction.
+    var factory = setup.bean(EntityManagerFactory.class);
+    try (var session = factory.createEntityManager()) {
+      TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(session));
+      setup.withOneConnection(
+          () -> {
+            setup.transaction().executeWithoutResult(tx -> setup.write(queue));
+            setup.template().enqueue(queue, "open session");
+          });
+    } finally {
+      TransactionSynchronizationManager.unbindResource(factory);
+    }
+    assertEquals(Set.of("plain", "async", "open session"), delivered());
+  }
+
+  @Test
+  void doesNotCommitAnImplicitTransaction() throws Exception {
+    var setup = Setup.JDBC_WITHOUT_AUTO_COMMIT;
+    var scope = setup.transaction();
+    scope.setPropagationBehavior(TransactionDefinition.PROPAGATION_SUPPORTS);
+    scope.executeWithoutResult(
+        tx -> {
+          setup.write(queue);
+          setup.template().enqueue(queue, "own");
+        });
+    assertEquals(0, writes());
+    assertEquals(Set.of("own"), delivered());
+  }
+
+  @Test
+  void locksAChangedEntityBeforeItEnqueues() throws Exception {
+    var jdbc = Setup.JPA.bean(JdbcTemplate.class);
+    jdbc.update("INSERT INTO stock VALUES (?, 0)", queue);
+    var entities = Setup.JPA.bean(EntityManager.class);
+    var updates = new AtomicInteger();
+    Setup.JPA
+        .transaction()
+        .executeWithoutResult(
+            tx -> {
+              Stock stock = entities.find(Stock.class, queue);
+              stock.amount = 1;
+              stock.listener =
+                  () -> Setup.JPA.template().enqueue(queue, "update " + updates.incrementAndGet());
+              Setup.JPA.template().enqueue(queue, "changed");
+              assertEquals(
+                  1,
+                  jdbc.queryForObject(
+                      "SELECT amount FROM stock WHERE id = ?", Integer.class, queue));
+            });
+    assertEquals(Set.of("update 1", "changed"), delivered());
+  }
+
+  @Test
+  void callsTheServerOnlyAfterTheCommitIfTheDatabaseIsNotShared() throws Exception {
+    var source = Setup.JDBC.bean(DataSource.class);
+    try (var context = withDataSources(source, "--queuebox.shared-database=false")) {
+      var template = context.getBean(QueueBoxTemplate.class);
+      var manager = new JdbcTransactionManager(source);
+      context.getBeanFactory().initializeBean(manager, "manager");
+      var transaction = new TransactionTemplate(manager);
+      assertThrows(
+          IllegalTransactionStateException.class,
+          () -> transaction.execute(tx -> template.enqueue(queue, "refused")));
+      var listener =
+          new TransactionSynchronization() {
+            @Override
+            public void afterCompletion(int status) {
+              transaction.execute(tx -> template.enqueue(queue, "service"));
+            }
+          };
+      transaction.executeWithoutResult(
+          tx -> TransactionSynchronizationManager.registerSynchronization(listener));
+    }
+    assertEquals(Set.of("service"), delivered());
   }
 
   @ParameterizedTest
@@ -272,8 +425,8 @@ class SpringTransactionsTest {
           IllegalTransactionStateException.class,
           () -> Setup.JPA.transaction().executeWithoutResult(tx -> enqueue.run()));
     }
-    jobs.enqueue("outside");
-    assertEquals(Set.of("outside"), delivered());
+    assertThrows(IllegalTransactionStateException.class, () -> jobs.enqueue("outside"));
+    assertEquals(Set.of(), delivered());
   }
 
   @ParameterizedTest
@@ -389,7 +542,11 @@ class SpringTransactionsTest {
     var template = Setup.JPA.template();
     String reference = Setup.JPA.transaction().execute(tx -> template.enqueue("completing", queue));
     assertEquals(
-        2, template.queue("completing", String.class, Integer.class).resultByKey(reference, WAIT));
+        2,
+        apps.server
+            .client
+            .queue("completing", String.class, Integer.class)
+            .resultByKey(reference, WAIT));
     assertEquals(1, writes());
   }
 

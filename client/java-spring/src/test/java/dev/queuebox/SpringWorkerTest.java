@@ -19,13 +19,17 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.SQLException;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
+import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.function.Function;
 import java.util.function.IntUnaryOperator;
+import org.aopalliance.intercept.MethodInterceptor;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -41,12 +45,18 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Scope;
 import org.springframework.context.annotation.ScopedProxyMode;
+import org.springframework.context.i18n.LocaleContextHolder;
 import org.springframework.core.env.StandardEnvironment;
 import org.springframework.core.env.SystemEnvironmentPropertySource;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.scheduling.annotation.Async;
+import org.springframework.security.authentication.TestingAuthenticationToken;
+import org.springframework.security.core.context.SecurityContextHolder;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.web.context.request.RequestAttributes;
+import org.springframework.web.context.request.RequestContextHolder;
 
 class SpringWorkerTest {
   private static SpringApps apps;
@@ -110,7 +120,7 @@ class SpringWorkerTest {
       return new byte[] {bytes[1], bytes[0]};
     }
 
-    @QueueBoxHandler(queue = "${queue}")
+    @QueueBoxHandler(queue = "${queue}", task = "*")
     void other(String reason) {
       throw new RejectException(reason, "no such task");
     }
@@ -323,7 +333,6 @@ class SpringWorkerTest {
             .run(
                 "--queue=" + queue,
                 "--queuebox.queues." + queue + ".concurrency=2",
-                "--queuebox.application-mapper=true",
                 "--spring.jackson.property-naming-strategy=SNAKE_CASE");
     var handler = context.getBean(Blocking.class);
     var worker = context.getBean(QueueBoxWorker.class);
@@ -388,6 +397,75 @@ class SpringWorkerTest {
                   == LivenessState.BROKEN);
       assertEquals("DOWN", health(context));
       assertEquals(1, SpringApplication.exit(context));
+    }
+  }
+
+  @Test
+  void anApplicationThatSharesTheDatabaseStaysUpWithoutTheServer() throws Exception {
+    try (var context =
+        apps.small(Echo.class, DriverManagerDataSource.class)
+            .run("--queue=q", "--queuebox.server=127.0.0.1:1")) {
+      var worker = context.getBean(QueueBoxWorker.class);
+      await(() -> worker.status().orElseThrow().state() == State.DISCONNECTED);
+      assertEquals("UP", health(context));
+    }
+  }
+
+  static class Hanging {
+    final CompletableFuture<Void> finish = new CompletableFuture<>();
+
+    @QueueBoxHandler(queue = "${queue}", timeout = "1ms")
+    void handle(String payload) {
+      finish.join();
+    }
+  }
+
+  @Test
+  void livenessIsBrokenWhileTheWorkerIsStuck() throws Exception {
+    apps.server.client.queue(queue, String.class).enqueue(NewMessage.of("a").maxAttempts(1));
+    try (var context =
+        apps.small(Hanging.class, ApplicationAvailabilityBean.class)
+            .run("--queue=" + queue, "--spring.lifecycle.timeout-per-shutdown-phase=100ms")) {
+      var availability = context.getBean(ApplicationAvailability.class);
+      await(() -> availability.getLivenessState() == LivenessState.BROKEN);
+      assertEquals("DOWN", health(context));
+      context.getBean(Hanging.class).finish.complete(null);
+      await(() -> availability.getLivenessState() == LivenessState.CORRECT);
+    }
+  }
+
+  static class Leaking {
+    private final Set<Thread> threads = ConcurrentHashMap.newKeySet();
+
+    /** Returns what the job inherited, or null if it has a new thread. */
+    @QueueBoxHandler(queue = "${queue}")
+    String handle(String user) {
+      String inherited =
+          SecurityContextHolder.getContext().getAuthentication()
+              + " "
+              + LocaleContextHolder.getLocaleContext()
+              + " "
+              + RequestContextHolder.getRequestAttributes();
+      SecurityContextHolder.getContext()
+          .setAuthentication(new TestingAuthenticationToken(user, ""));
+      LocaleContextHolder.setLocale(Locale.FRENCH);
+      RequestContextHolder.setRequestAttributes(
+          (RequestAttributes)
+              new ProxyFactory(RequestAttributes.class, (MethodInterceptor) call -> "request")
+                  .getProxy());
+      return threads.add(Thread.currentThread()) ? null : inherited;
+    }
+  }
+
+  @Test
+  void aJobInheritsNoContextFromThePreviousOne() throws Exception {
+    try (var context = apps.small(Leaking.class).run("--queue=" + queue)) {
+      var jobs = context.getBean(QueueBoxTemplate.class).queue(queue, String.class, String.class);
+      String inherited = null;
+      while (inherited == null) {
+        inherited = jobs.enqueue("ada").result(WAIT);
+      }
+      assertEquals("null null null", inherited);
     }
   }
 

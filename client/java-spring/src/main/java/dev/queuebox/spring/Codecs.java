@@ -6,6 +6,8 @@ import java.lang.reflect.Type;
 import java.util.function.Function;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.util.ClassUtils;
+import org.springframework.util.function.SingletonSupplier;
+import tools.jackson.databind.DeserializationFeature;
 import tools.jackson.databind.json.JsonMapper;
 
 /** Selects the codec of a payload or result type. */
@@ -14,8 +16,14 @@ record Codecs(Function<Type, Codec<Object>> json) {
     return new Codecs(Codec::json);
   }
 
-  /** Prefers Jackson 3, as Boot 4 does. */
+  /** Finds the mapper on first use, because it may depend on beans that enqueue. */
   static Codecs ofApplication(BeanFactory beans) {
+    var found = SingletonSupplier.of(() -> find(beans));
+    return new Codecs(type -> found.obtain().json.apply(type));
+  }
+
+  /** Prefers Jackson 3, as Boot 4 does. An application without a mapper gets the SDK's. */
+  private static Codecs find(BeanFactory beans) {
     if (ClassUtils.isPresent(
         "tools.jackson.databind.json.JsonMapper", Codecs.class.getClassLoader())) {
       Codecs codecs = Jackson3.find(beans);
@@ -23,8 +31,8 @@ record Codecs(Function<Type, Codec<Object>> json) {
         return codecs;
       }
     }
-    var mapper = beans.getBean(ObjectMapper.class);
-    return new Codecs(type -> Codec.json(mapper, type));
+    var mapper = beans.getBeanProvider(ObjectMapper.class).getIfAvailable();
+    return mapper == null ? portable() : new Codecs(type -> Codec.json(mapper, type));
   }
 
   @SuppressWarnings("unchecked") // The codec produces and receives only values of the type.
@@ -43,8 +51,11 @@ record Codecs(Function<Type, Codec<Object>> json) {
       var resolved = mapper.constructType(type);
       // Only a container needs its declared type, for the type IDs of polymorphic elements.
       var writer = resolved.isContainerType() ? mapper.writerFor(resolved) : mapper.writer();
-      return Codec.of(
-          "application/json", writer::writeValueAsBytes, mapper.readerFor(resolved)::readValue);
+      // This default of Jackson 3 can also refuse a missing primitive, so adding one to a record
+      // would dead-letter every older message.
+      var reader =
+          mapper.readerFor(resolved).without(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES);
+      return Codec.of("application/json", writer::writeValueAsBytes, reader::readValue);
     }
   }
 }

@@ -7,6 +7,7 @@ import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.lang.reflect.ParameterizedType;
 import java.lang.reflect.Type;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -21,6 +22,7 @@ import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.FactoryBean;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.boot.convert.DurationStyle;
 import org.springframework.core.GenericTypeResolver;
 import org.springframework.core.MethodIntrospector;
 import org.springframework.core.ReactiveAdapterRegistry;
@@ -38,6 +40,10 @@ final class HandlerMethod implements Handler<Object, Object> {
   final String task;
   final Type payloadType;
   final Type resultType;
+
+  /** Null if the worker's timeout applies. */
+  final Duration timeout;
+
   private final ConfigurableListableBeanFactory beans;
   private final String bean;
   private final String description;
@@ -105,6 +111,8 @@ final class HandlerMethod implements Handler<Object, Object> {
     queue = beans.resolveEmbeddedValue(annotation.queue());
     task = beans.resolveEmbeddedValue(annotation.task());
     require(!queue.isBlank(), "must name a queue");
+    String limit = beans.resolveEmbeddedValue(annotation.timeout());
+    timeout = limit.isEmpty() ? null : DurationStyle.detectAndParse(limit);
     payloadType = payloadType(type, method);
     resultType = resultType(type, method);
     requireRollbackOnFailure(type, method);

@@ -1,12 +1,18 @@
 package dev.queuebox.spring;
 
 import dev.queuebox.QueueBox;
+import dev.queuebox.QueueBoxTester;
 import dev.queuebox.WorkerStatus;
 import java.util.LinkedHashMap;
 import java.util.Map;
+import java.util.Objects;
 import java.util.function.BiFunction;
 import javax.sql.DataSource;
+import org.slf4j.LoggerFactory;
 import org.springframework.beans.factory.BeanFactory;
+import org.springframework.beans.factory.BeanFactoryUtils;
+import org.springframework.beans.factory.ListableBeanFactory;
+import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
@@ -22,11 +28,13 @@ import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Primary;
 import org.springframework.core.convert.ConverterNotFoundException;
 
 /**
  * Provides a {@link QueueBox} client, unless the application has one, a {@link QueueBoxTemplate}, a
- * {@link QueueBoxWorker} and a health indicator.
+ * {@link QueueBoxWorker} and a health indicator. In a test, it also provides a {@link
+ * QueueBoxTester}, whose client the others use.
  */
 @AutoConfiguration
 @EnableConfigurationProperties(QueueBoxProperties.class)
@@ -56,6 +64,7 @@ public class QueueBoxAutoConfiguration {
 
   @Bean
   @ConditionalOnMissingBean
+  @ConditionalOnProperty(name = "queuebox.testing", havingValue = "false", matchIfMissing = true)
   QueueBox queueBoxClient(QueueBoxProperties properties) {
     var builder = QueueBox.builder().environment(properties.variables());
     return (properties.schema() == null ? builder : builder.schema(properties.schema())).connect();
@@ -67,8 +76,24 @@ public class QueueBoxAutoConfiguration {
   }
 
   @Bean
-  static FinishedTransactions queueBoxFinishedTransactions() {
-    return new FinishedTransactions();
+  static TransactionStages queueBoxTransactionStages() {
+    return new TransactionStages();
+  }
+
+  @Bean
+  SpringTransactions queueBoxTransactions(
+      QueueBoxProperties properties, TransactionStages stages, ListableBeanFactory beans) {
+    boolean shared =
+        Objects.requireNonNullElse(
+            properties.sharedDatabase(),
+            BeanFactoryUtils.beanNamesForTypeIncludingAncestors(beans, DataSource.class).length
+                > 0);
+    String name = properties.dataSource();
+    DataSource source =
+        name == null
+            ? beans.getBeanProvider(DataSource.class).getIfUnique()
+            : beans.getBean(name, DataSource.class);
+    return new SpringTransactions(shared, source, stages);
   }
 
   @Bean
@@ -76,14 +101,8 @@ public class QueueBoxAutoConfiguration {
       QueueBox client,
       Codecs codecs,
       QueueBoxProperties properties,
-      FinishedTransactions finished,
-      BeanFactory beans) {
-    String name = properties.dataSource();
-    DataSource source =
-        name == null
-            ? beans.getBeanProvider(DataSource.class).getIfUnique()
-            : beans.getBean(name, DataSource.class);
-    return new QueueBoxTemplate(client, codecs, new SpringTransactions(source, finished));
+      SpringTransactions transactions) {
+    return new QueueBoxTemplate(client, codecs, properties, transactions);
   }
 
   @Bean
@@ -96,7 +115,8 @@ public class QueueBoxAutoConfiguration {
   }
 
   /** Builds a health report from a status code and details, because Boot 4 moved its classes. */
-  private static <H> H health(QueueBoxWorker worker, BiFunction<String, Map<String, ?>, H> report) {
+  private static <H> H health(
+      QueueBoxWorker worker, boolean shared, BiFunction<String, Map<String, ?>, H> report) {
     WorkerStatus status = worker.status().orElse(null);
     if (status == null) {
       return report.apply("UNKNOWN", Map.of("state", "DISABLED"));
@@ -107,13 +127,34 @@ public class QueueBoxAutoConfiguration {
     if (status.error() != null) {
       details.put("error", status.error().getMessage());
     }
+    // An application that shares the database can enqueue without the server.
     String code =
         switch (status.state()) {
           case RUNNING -> "UP";
-          case STARTING, STOPPING, STOPPED -> "OUT_OF_SERVICE";
-          case DISCONNECTED, FAILED -> "DOWN";
+          case STARTING -> shared ? "UP" : "OUT_OF_SERVICE";
+          case DISCONNECTED -> shared ? "UP" : "DOWN";
+          case STOPPING, STOPPED -> "OUT_OF_SERVICE";
+          case STUCK, FAILED -> "DOWN";
         };
     return report.apply(code, details);
+  }
+
+  @Configuration(proxyBeanMethods = false)
+  @ConditionalOnProperty(name = "queuebox.testing", havingValue = "true")
+  static class Testing {
+    @Bean
+    QueueBoxTester queueBoxTester(ObjectProvider<SpringTransactions> transactions) {
+      LoggerFactory.getLogger(QueueBoxAutoConfiguration.class)
+          .info("queuebox.testing is true: messages are only recorded, and no worker runs");
+      return new QueueBoxTester().rollbackHook(undo -> transactions.getObject().onRollback(undo));
+    }
+
+    /** It is primary, so that it also replaces a client that the application defines. */
+    @Bean
+    @Primary
+    QueueBox queueBoxTestClient(QueueBoxTester tester) {
+      return tester.client();
+    }
   }
 
   @Configuration(proxyBeanMethods = false)
@@ -121,9 +162,13 @@ public class QueueBoxAutoConfiguration {
   @ConditionalOnProperty(name = "management.health.queuebox.enabled", matchIfMissing = true)
   static class Boot4Health {
     @Bean
-    HealthIndicator queueboxHealthIndicator(QueueBoxWorker worker) {
+    HealthIndicator queueboxHealthIndicator(
+        QueueBoxWorker worker, SpringTransactions transactions) {
       return () ->
-          health(worker, (code, details) -> Health.status(code).withDetails(details).build());
+          health(
+              worker,
+              transactions.shared,
+              (code, details) -> Health.status(code).withDetails(details).build());
     }
   }
 
@@ -133,10 +178,11 @@ public class QueueBoxAutoConfiguration {
   static class Boot3Health {
     @Bean
     org.springframework.boot.actuate.health.HealthIndicator queueboxHealthIndicator(
-        QueueBoxWorker worker) {
+        QueueBoxWorker worker, SpringTransactions transactions) {
       return () ->
           health(
               worker,
+              transactions.shared,
               (code, details) ->
                   org.springframework.boot.actuate.health.Health.status(code)
                       .withDetails(details)

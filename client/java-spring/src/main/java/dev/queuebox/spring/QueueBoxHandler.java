@@ -20,6 +20,14 @@ public @interface QueueBoxHandler {
   /** The queue's name. It may contain property placeholders. */
   String queue();
 
-  /** The task's name. Without it, the method receives the messages that match no task. */
+  /**
+   * The task's name, or "*" for every task that has no handler of its own. Without it, the method
+   * receives only messages without a task.
+   */
   String task() default "";
+
+  /**
+   * The limit of each call, such as "5m". The default is {@code queuebox.worker.handler-timeout}.
+   */
+  String timeout() default "";
 }

@@ -1,5 +1,6 @@
 package dev.queuebox.spring;
 
+import dev.queuebox.JobQueue;
 import dev.queuebox.QueueSettings;
 import java.time.Duration;
 import java.util.HashMap;
@@ -22,10 +23,14 @@ import org.springframework.boot.context.properties.bind.DefaultValue;
  * @param clientCert A PEM file with the client's certificate.
  * @param clientKey A PEM file with the client's unencrypted PKCS #8 key.
  * @param schema Where QueueBox's routines are: a schema, or a database on MySQL and MariaDB.
+ * @param sharedDatabase Whether the server uses the application's database, so that every enqueue
+ *     is SQL. The default is true if the application has a DataSource.
  * @param dataSource The name of the DataSource bean of QueueBox's database. The default is the only
  *     or primary one.
- * @param applicationMapper Whether to use the application's Jackson mapper instead of the SDK's
- *     portable JSON.
+ * @param applicationMapper Whether to use the application's Jackson mapper, if it has one, instead
+ *     of the SDK's portable JSON.
+ * @param testing Whether to record messages in a QueueBoxTester bean and run no worker. The default
+ *     is true in a context of Spring's test framework.
  * @param worker The worker's options.
  * @param queues The concurrency and declared settings of each queue, by name.
  */
@@ -40,8 +45,10 @@ public record QueueBoxProperties(
     String clientCert,
     String clientKey,
     String schema,
+    Boolean sharedDatabase,
     String dataSource,
-    boolean applicationMapper,
+    @DefaultValue("true") boolean applicationMapper,
+    boolean testing,
     @DefaultValue Worker worker,
     @DefaultValue Map<String, Queue> queues) {
 
@@ -90,6 +97,12 @@ public record QueueBoxProperties(
               | set(blockOnDead, settings::blockOnDead);
       return any ? Optional.of(settings) : Optional.empty();
     }
+  }
+
+  /** Attaches the settings that are configured for a queue, if any. */
+  <T, R> JobQueue<T, R> withSettings(JobQueue<T, R> queue) {
+    Queue options = queues.get(queue.name());
+    return options == null ? queue : options.settings().map(queue::withSettings).orElse(queue);
   }
 
   /** Returns the connection properties as the SDK's variables. */

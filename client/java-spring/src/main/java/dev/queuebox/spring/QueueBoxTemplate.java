@@ -17,16 +17,24 @@ import org.springframework.transaction.IllegalTransactionStateException;
 public class QueueBoxTemplate {
   private final QueueBox client;
   private final Codecs codecs;
+  private final QueueBoxProperties properties;
   private final SpringTransactions transactions;
 
-  QueueBoxTemplate(QueueBox client, Codecs codecs, SpringTransactions transactions) {
+  QueueBoxTemplate(
+      QueueBox client,
+      Codecs codecs,
+      QueueBoxProperties properties,
+      SpringTransactions transactions) {
     this.client = client;
     this.codecs = codecs;
+    this.properties = properties;
     this.transactions = transactions;
   }
 
   /**
-   * Enqueues a message in the current transaction or, without one, by calling the server.
+   * Enqueues a message in the current transaction, after its pending JPA writes. If there is none,
+   * or it has ended, the message is committed when this method returns. It calls the server only if
+   * the application does not share its database.
    *
    * @param message the payload, or a {@link NewMessage} with options
    * @return the reference for {@link JobQueue#stateByKey} and {@link JobQueue#resultByKey}
@@ -39,11 +47,13 @@ public class QueueBoxTemplate {
   public String enqueue(String queue, String task, Object message) {
     NewMessage<?> full = message instanceof NewMessage<?> given ? given : NewMessage.of(message);
     var codec = codecs.of(typeOf(full.data()));
-    var plain = client.queue(queue, codec, codec);
+    var plain = properties.withSettings(client.queue(queue, codec, codec));
     var target = task.isEmpty() ? plain : plain.task(task, codec, codec);
+    SpringTransactions.Work<String> sql = connection -> target.enqueueIn(connection, full);
     return transactions.join(
-        connection -> target.enqueueIn(connection, full),
-        () -> target.enqueue(full).idempotencyKey());
+        sql,
+        () ->
+            transactions.shared ? transactions.commit(sql) : target.enqueue(full).idempotencyKey());
   }
 
   /** Completes a job without a result. See {@link #complete(Job, Object)}. */
@@ -68,17 +78,18 @@ public class QueueBoxTemplate {
         },
         () -> {
           throw new IllegalTransactionStateException(
-              "complete needs a transaction; annotate the handler with @Transactional");
+              "complete needs an open transaction; annotate the handler with @Transactional");
         });
   }
 
   /**
    * Returns a queue with the handlers' JSON settings, for states, results and follow-ups. Its own
-   * {@code enqueue} methods call the server, so they fail during a transaction.
+   * {@code enqueue} methods call the server, so they fail if the application shares its database,
+   * and during a transaction.
    */
   public <T, R> JobQueue<T, R> queue(String name, Class<T> payload, Class<R> result) {
     JobQueue<T, R> queue = client.queue(name, codecs.of(payload), codecs.of(result));
-    return queue.withEnqueueCheck(SpringTransactions::requireNone);
+    return properties.withSettings(queue).withEnqueueCheck(transactions::requireDirectEnqueue);
   }
 
   private static Class<?> typeOf(Object value) {

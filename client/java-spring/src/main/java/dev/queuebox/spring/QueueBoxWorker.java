@@ -17,6 +17,7 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.boot.ExitCodeGenerator;
+import org.springframework.boot.availability.ApplicationAvailability;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.LivenessState;
 import org.springframework.boot.context.event.ApplicationReadyEvent;
@@ -28,7 +29,7 @@ import org.springframework.context.SmartLifecycle;
 /**
  * Runs the {@link QueueBoxHandler} methods from the time the application is ready until it stops.
  * It keeps the JVM alive. A permanent error sets the application's liveness to {@code BROKEN} and
- * its exit code to 1.
+ * its exit code to 1. Liveness is also {@code BROKEN} while the worker is stuck.
  */
 public final class QueueBoxWorker
     implements ExitCodeGenerator,
@@ -72,7 +73,7 @@ public final class QueueBoxWorker
   @Override
   public synchronized void afterSingletonsInstantiated() {
     var found = HandlerMethod.findAll(context.getBeanFactory());
-    handlers = properties.worker().enabled() ? found : List.of();
+    handlers = properties.worker().enabled() && !properties.testing() ? found : List.of();
   }
 
   /** Prepares a new worker, because a stopped context can be started again. */
@@ -149,21 +150,38 @@ public final class QueueBoxWorker
             // stopped.
             .stopTimeout(Duration.ofMillis(Math.max(1, phase.toMillis() * 95 / 100)))
             .onFailure(this::onFailure)
+            .onStuck(this::onStuck)
+            .use(new ContextHolders(context))
             .use((job, next) -> SpringTransactions.isolate(next));
     context.getBeanProvider(Middleware.class).orderedStream().forEach(created::use);
     for (HandlerMethod handler : handlers) {
       Codec<Object> payloads = codecs.of(handler.payloadType);
       Codec<Object> results = codecs.of(handler.resultType);
-      var queue = client.queue(handler.queue, payloads, results);
+      var queue = properties.withSettings(client.queue(handler.queue, payloads, results));
       var options = properties.queues().get(handler.queue);
       if (options != null) {
         created.concurrency(queue, options.concurrency());
-        queue = options.settings().map(queue::withSettings).orElse(queue);
       }
-      created.handle(
-          handler.task.isEmpty() ? queue : queue.task(handler.task, payloads, results), handler);
+      var target = handler.task.isEmpty() ? queue : queue.task(handler.task, payloads, results);
+      created.handle(target, handler);
+      if (handler.timeout != null) {
+        created.handlerTimeout(target, handler.timeout);
+      }
     }
     return created;
+  }
+
+  private void onStuck(boolean stuck) {
+    if (stuck) {
+      AvailabilityChangeEvent.publish(context, this, LivenessState.BROKEN);
+      return;
+    }
+    var availability = context.getBeanProvider(ApplicationAvailability.class).getIfAvailable();
+    var last = availability == null ? null : availability.getLastChangeEvent(LivenessState.class);
+    // Something else may have broken the application in the meantime.
+    if (last != null && equals(last.getSource())) {
+      AvailabilityChangeEvent.publish(context, this, LivenessState.CORRECT);
+    }
   }
 
   private void onFailure(QueueBoxException error) {

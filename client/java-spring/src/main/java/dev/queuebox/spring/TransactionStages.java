@@ -1,7 +1,7 @@
 package dev.queuebox.spring;
 
 import java.util.Collections;
-import java.util.Set;
+import java.util.Map;
 import java.util.WeakHashMap;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.jdbc.datasource.ConnectionHolder;
@@ -17,12 +17,26 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * Records which transactions have ended. Spring lets a method that an AFTER_COMMIT listener calls
  * join the finished transaction, which looks like an open one but is never committed again.
  */
-final class FinishedTransactions implements BeanPostProcessor {
-  private final Set<ConnectionHolder> holders =
-      Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
+final class TransactionStages implements BeanPostProcessor {
+  enum Stage {
+    OPEN,
+    /** Committed or rolled back, so the connection has none of the transaction's work. */
+    ENDED,
+    /** Over, but the connection may still have the transaction's work. */
+    IN_DOUBT
+  }
 
-  boolean contains(ConnectionHolder holder) {
-    return holders.contains(holder);
+  private final Map<ConnectionHolder, Stage> stages =
+      Collections.synchronizedMap(new WeakHashMap<>());
+
+  /** Returns the stage of the transaction that bound a holder to this thread. */
+  Stage of(ConnectionHolder holder) {
+    // A manager that is not a bean is not watched. Spring ends synchronization before it calls
+    // the listeners, but does not tell which transaction they belong to.
+    boolean inListener =
+        TransactionSynchronizationManager.isActualTransactionActive()
+            && !TransactionSynchronizationManager.isSynchronizationActive();
+    return stages.getOrDefault(holder, inListener ? Stage.IN_DOUBT : Stage.OPEN);
   }
 
   @Override
@@ -47,7 +61,7 @@ final class FinishedTransactions implements BeanPostProcessor {
   }
 
   private void watch(ConnectionHolder holder) {
-    holders.remove(holder); // A holder that the application bound can serve many transactions.
+    stages.put(holder, Stage.OPEN);
     TransactionSynchronizationManager.registerSynchronization(
         new TransactionSynchronization() {
           @Override
@@ -56,8 +70,13 @@ final class FinishedTransactions implements BeanPostProcessor {
           }
 
           @Override
+          public void afterCommit() {
+            stages.put(holder, Stage.ENDED);
+          }
+
+          @Override
           public void afterCompletion(int status) {
-            holders.add(holder);
+            stages.put(holder, status == STATUS_UNKNOWN ? Stage.IN_DOUBT : Stage.ENDED);
           }
         });
   }
