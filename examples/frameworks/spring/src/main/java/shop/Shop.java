@@ -6,7 +6,8 @@ import dev.queuebox.spring.QueueBoxTemplate;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.http.HttpStatus;
-import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.core.simple.JdbcClient;
+import org.springframework.jdbc.support.GeneratedKeyHolder;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestBody;
@@ -16,23 +17,22 @@ import org.springframework.web.server.ResponseStatusException;
 @SpringBootApplication
 @RestController
 public class Shop {
-  public record NewOrder(String item) {}
+  public record Order(Long id, String item) {}
 
-  public record Order(long id, String item) {}
-
-  private final JdbcTemplate jdbc;
+  private final JdbcClient jdbc;
   private final QueueBoxTemplate queueBox;
 
-  Shop(JdbcTemplate jdbc, QueueBoxTemplate queueBox) {
+  Shop(JdbcClient jdbc, QueueBoxTemplate queueBox) {
     this.jdbc = jdbc;
     this.queueBox = queueBox;
   }
 
   @Transactional
   @PostMapping("/orders")
-  public Order place(@RequestBody NewOrder request) {
-    String insert = "INSERT INTO orders (item) VALUES (?) RETURNING id";
-    var order = new Order(jdbc.queryForObject(insert, Long.class, request.item()), request.item());
+  public Order place(@RequestBody Order request) {
+    var key = new GeneratedKeyHolder();
+    jdbc.sql("INSERT INTO orders (item) VALUES (?)").param(request.item()).update(key, "id");
+    var order = new Order(key.getKeyAs(Long.class), request.item());
     queueBox.enqueue("orders", order);
     if (order.item().equals("sold-out")) {
       throw new ResponseStatusException(HttpStatus.CONFLICT); // rolls back the row and the message
@@ -44,7 +44,7 @@ public class Shop {
   @QueueBoxHandler(queue = "orders")
   public void ship(Job<Order> job) {
     queueBox.complete(job); // commits with the shipment, so a retry cannot ship twice
-    jdbc.update("INSERT INTO shipments (order_id) VALUES (?)", job.data().id());
+    jdbc.sql("INSERT INTO shipments (order_id) VALUES (?)").param(job.data().id()).update();
   }
 
   public static void main(String[] args) {
