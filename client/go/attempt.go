@@ -12,6 +12,7 @@ import (
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
+	"github.com/queuebox/queuebox/client/go/internal/stuck"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -25,7 +26,7 @@ var (
 // outcome to the server.
 //
 //nolint:contextcheck // a settlement must outlive the handler's context
-func (r *run) attempt(ctx context.Context, h *Handle) {
+func (r *run) attempt(ctx context.Context, h *Handle, watch *stuck.Watch) {
 	d := decision{outcome: OutcomeRetried, text: errGoexit.Error(), err: errGoexit}
 	settleCtx := r.settleCtx
 	if tracer := r.client.tracer; tracer != nil {
@@ -41,7 +42,6 @@ func (r *run) attempt(ctx context.Context, h *Handle) {
 		defer stop()
 	}
 	route := r.routeFor(ctx, h)
-	returned := r.stuck.Watch(ctx, h.message.ID)
 	timedOut := make(chan struct{})
 	timer := time.AfterFunc(route.timeout, func() {
 		defer close(timedOut)
@@ -50,7 +50,7 @@ func (r *run) attempt(ctx context.Context, h *Handle) {
 	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
 	// runtime.Goexit (as t.Fatal does).
 	defer func() {
-		returned()
+		watch.Returned() // a slow settlement is not a stuck handler
 		if v := recover(); v != nil {
 			text := panicText(v)
 			d = retryDecision(&panicError{text})

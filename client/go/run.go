@@ -141,12 +141,18 @@ func (r *run) startJob(ctx context.Context, h *Handle, holdsSlot bool) {
 	// the handler without ending the claim, and a handler that settles the message itself must be
 	// able to continue afterward.
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	h.attachHandler(cancel)
+	watch := r.stuck.Watch(h.message.ID)
+	interrupt := func(cause error) {
+		cancel(cause)
+		watch.Cancelled()
+	}
+	h.attachHandler(interrupt)
 	r.mu.Lock()
-	r.handlerCancels[h] = cancel
+	r.handlerCancels[h] = interrupt
 	r.mu.Unlock()
 	compat.Go(&r.tasks, func() {
 		defer func() {
+			watch.Returned()
 			h.abandon(errAbandoned)
 			r.mu.Lock()
 			delete(r.handlerCancels, h)
@@ -166,7 +172,7 @@ func (r *run) startJob(ctx context.Context, h *Handle, holdsSlot bool) {
 		}
 		defer unlock()
 		if h.confirm(r.handlerCtx) { //nolint:contextcheck // only shutdown ends the wait
-			r.attempt(ctx, h)
+			r.attempt(ctx, h, watch)
 		} else if !h.done() {
 			r.release(h, 0)
 		}

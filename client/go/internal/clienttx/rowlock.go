@@ -355,8 +355,10 @@ func (w *Worker) handle(ctx context.Context, tx Tx, id string, ping func(context
 	limited, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("%w after %v", queuebox.ErrHandlerTimeout, timeout))
 	defer cancel()
 	work := func(ctx context.Context) error {
-		returned := w.stuck.Watch(ctx, id)
-		defer returned()
+		handler := w.stuck.Watch(id)
+		defer handler.Returned()
+		stop := context.AfterFunc(ctx, handler.Cancelled)
+		defer stop()
 		return tx.Work(ctx)
 	}
 	err := w.schema.guard(ctx, tx, func() error { return watch(limited, ping, work) })

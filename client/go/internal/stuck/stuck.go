@@ -3,7 +3,6 @@
 package stuck
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -28,26 +27,54 @@ func NewDetector(slots int, grace time.Duration, logger *slog.Logger) *Detector 
 	return &Detector{slots: slots, grace: grace, logger: logger}
 }
 
-// Watch watches the handler that has ctx. The caller must call returned when the handler returns.
-func (d *Detector) Watch(ctx context.Context, messageID string) (returned func()) {
-	done := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() {
-		timer := time.NewTimer(d.grace)
-		defer timer.Stop()
-		select {
-		case <-done:
-			return
-		case <-timer.C:
-		}
-		if err := d.add(messageID); err != nil {
-			d.logger.ErrorContext(ctx, "worker is stuck; restart it, and make its handlers return when their context is done", "error", err)
-		}
-		<-done
-		d.remove(messageID)
-	})
-	return func() {
-		stop()
-		close(done)
+// Watch follows one handler. It has no timer until the handler is cancelled, because most never are.
+type Watch struct {
+	detector  *Detector
+	messageID string
+
+	mu              sync.Mutex
+	timer           *time.Timer
+	stuck, returned bool
+}
+
+// Watch returns the watch for a message's handler. The caller must call its Returned method.
+func (d *Detector) Watch(messageID string) *Watch {
+	return &Watch{detector: d, messageID: messageID}
+}
+
+// Cancelled records that the handler's context was cancelled. Only the first call has an effect.
+func (w *Watch) Cancelled() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.timer == nil && !w.returned {
+		w.timer = time.AfterFunc(w.detector.grace, w.expire)
+	}
+}
+
+// Returned records that the handler has returned, or will never start. It is idempotent.
+func (w *Watch) Returned() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.returned = true
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+	if w.stuck {
+		w.stuck = false
+		w.detector.remove(w.messageID)
+	}
+}
+
+func (w *Watch) expire() {
+	var err error
+	w.mu.Lock()
+	if !w.returned {
+		w.stuck = true
+		err = w.detector.add(w.messageID)
+	}
+	w.mu.Unlock()
+	if err != nil {
+		w.detector.logger.Error("worker is stuck; restart it, and make its handlers return when their context is done", "error", err)
 	}
 }
 
