@@ -4,7 +4,7 @@ from queuebox import Client, Job, QueueSettings, Worker
 
 app = Flask(__name__)
 client = Client()
-orders = client.queue("orders", int, settings=QueueSettings(max_backoff=5))
+orders = client.queue("orders", dict, settings=QueueSettings(max_attempts=10, max_backoff=5))
 worker = Worker(client)
 
 
@@ -13,14 +13,14 @@ def create_order():
     with Session.begin() as session:
         session.add(order := Order(item=request.json["item"]))
         session.flush()
-        orders.enqueue_in(session, order.id)
+        orders.enqueue_in(session, {"order_id": order.id})
         if order.item == "sold-out":
             abort(409, "sold out")
     return {"id": order.id}, 201
 
 
 @worker.handler(orders, concurrency=4)
-def ship(job: Job[int]) -> None:
+def ship(job: Job[dict]) -> None:
     with Session.begin() as session:
         job.complete_in(session)
-        session.add(Shipment(order_id=job.data))
+        session.add(Shipment(order_id=job.data["order_id"]))
