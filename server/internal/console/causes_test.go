@@ -232,6 +232,42 @@ func TestM9ExplainConsoleAndMetricAgreeOnEveryCause(t *testing.T) {
 	}
 }
 
+func TestM9UnhandledMessageIsAProblemThatNamesItsTask(t *testing.T) {
+	t.Parallel()
+	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
+		s := scene{a, b}
+		m := s.hold(storage.NewMessage{Attributes: map[string]string{storage.TaskAttribute: "receipt"}})
+		release := func() {
+			require.NoError(t, b.Apply(broker.Settlement{Queue: "q", Claim: api.RefOf(m), Action: storage.ActionRelease, UnhandledError: "unknown"}))
+		}
+		finding := func() diagnosis.QueueFinding {
+			x, err := a.ExplainQueue(t.Context(), access.Caller{}, "q")
+			require.NoError(t, err)
+			require.Len(t, x.Findings, 1)
+			return x.Findings[0]
+		}
+		release()
+		time.Sleep(time.Minute)
+		m = b.Take()
+		release()
+		time.Sleep(20 * time.Second)
+		require.InDelta(t, 1, a.Scrape()["problem repeated_releases q"], 0)
+		require.Contains(t, finding().Description, `no handler for task "receipt"`)
+		show := consoleOf(a)
+		show("/", "") // a page does not wait for the other replica's workers
+		time.Sleep(2 * time.Second)
+		require.Equal(t, []string{"No handler for a message"}, show("/queue?queue=q", `<div><h3>([^<]*)</h3>`))
+
+		// An ordinary delayed message does not hide it.
+		s.enqueue(storage.NewMessage{Delay: time.Second})
+		require.True(t, finding().Problem)
+
+		time.Sleep(time.Minute)
+		b.CompleteAll()
+		require.False(t, finding().Problem)
+	})
+}
+
 // consoleOf returns a function that gets a page from the console of r. The function returns what
 // the last group of pattern matches in it.
 func consoleOf(r *replicatest.Replica) func(url, pattern string) []string {

@@ -89,6 +89,9 @@ func describe(queue string, f *diagnosis.QueueFinding) (string, []action) {
 	case api.CauseWorkerCrashLooping:
 		return "Worker keeps crashing", []action{workers}
 	case api.CauseRepeatedReleases:
+		if f.MessageID != "" {
+			return "No handler for a message", []action{message, workers}
+		}
 		return "Messages keep being released", []action{workers}
 	case api.CauseSourceDisconnected:
 		return "Source disconnected", relay

@@ -93,8 +93,11 @@ func delays(f *finding, id string, m *storage.Message, x *diagnosis.Explanation)
 	switch f.Cause {
 	case api.CausePaused, api.CauseNoWorkers, api.CauseWorkersBusy, api.CauseInFlightLimit, api.CauseRateLimit:
 		return f.Problem && m.State == storage.StatePending
-	case api.CauseDestinationFailing, api.CauseHighFailureRate, api.CauseWorkerCrashLooping, api.CauseRepeatedReleases:
+	case api.CauseDestinationFailing, api.CauseHighFailureRate, api.CauseWorkerCrashLooping:
 		return f.Problem
+	case api.CauseRepeatedReleases:
+		// With a message id, the finding is about unhandled messages only.
+		return f.Problem && (f.MessageID == "" || f.MessageID == x.BlockingMessageID || m.ReasonCode == api.CodeUnhandled)
 	default:
 		return f.Problem && f.MessageID != "" && (f.MessageID == id || f.MessageID == x.BlockingMessageID)
 	}

@@ -109,11 +109,14 @@ func blockers(x *messageFacts) []string {
 		add("paused")
 	}
 	live := m.State == storage.StateProcessing && m.LeaseEnd.After(x.Now)
+	cause, since, unhandled := api.Unhandled(m)
 	switch {
 	case live && m.WorkerID == "":
 		add("leased by an unnamed worker until %s", api.FormatTime(m.LeaseEnd))
 	case live:
 		add("leased by %q until %s", m.WorkerID, api.FormatTime(m.LeaseEnd))
+	case m.State == storage.StatePending && m.ReadyTime.After(x.Now) && unhandled:
+		add("unhandled since %s, delayed until %s: %s", api.FormatTime(since), api.FormatTime(m.ReadyTime), quoteText(cause, 120))
 	case m.State == storage.StatePending && m.ReadyTime.After(x.Now) && m.Attempt > 0:
 		add("waiting for a retry until %s", api.FormatTime(m.ReadyTime))
 	case m.State == storage.StatePending && m.ReadyTime.After(x.Now):
@@ -159,6 +162,9 @@ func blockers(x *messageFacts) []string {
 func outcomeText(m *storage.Message) string {
 	switch m.State {
 	case storage.StateCompleted:
+		if m.ReasonCode == api.CodeResultDropped {
+			return "completed (result dropped)"
+		}
 		return "completed"
 	case storage.StateDead:
 		return "dead (" + api.DeadReasonName(m.DeadReason) + ")"

@@ -127,6 +127,9 @@ func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, details bool
 		err = dg.findDead(ctx, d)
 	}
 	if err == nil {
+		err = dg.findUnhandled(ctx, d)
+	}
+	if err == nil {
 		err = dg.findRetryingKeys(ctx, d)
 	}
 	if err != nil {
@@ -218,6 +221,7 @@ type diagnosis struct {
 	refused                  QueueFinding         // set if the queue has refused messages
 	rejected                 QueueFinding         // set if the queue's sources have rejected events
 	dead                     QueueFinding         // set if the dead letters are a problem
+	unhandled QueueFinding // set if a message waits for a worker that can handle it
 	recentDead               int                  // dead letters of the last deadMemory, at most deadSample
 	retryingKeys             []storage.BlockedKey // keys whose head has a long wait for a retry
 	oldestIncoming           time.Time            // set if rows await ingestion
@@ -261,7 +265,11 @@ func (d *diagnosis) explain() {
 	if d.dead.Problem {
 		d.problems = append(d.problems, d.dead)
 	}
-	d.explainReleases()
+	if d.unhandled.Problem {
+		d.problems = append(d.problems, d.unhandled)
+	} else {
+		d.explainReleases()
+	}
 	d.explainKeys()
 	d.explainAttempts()
 	// While an external destination such as a webhook is down, QueueBox stops claiming the messages
@@ -376,7 +384,8 @@ func (d *diagnosis) explainBacklog() {
 	case !served:
 		f.Cause = api.CauseNoWorkers
 		f.Command = "queuebox-server workers list"
-		d.add(f, "%s No worker has claimed a message recently. Start one, or check which queue the workers use.", backlog)
+		d.add(f, "%s No worker has claimed a message recently. Start one, or check which queue the workers use. "+
+			"If they are running, their handlers may be stuck: check their logs and restart them.", backlog)
 	case draining:
 		f.Cause = api.CauseWorkersBusy
 		f.Command = d.command("workers list")

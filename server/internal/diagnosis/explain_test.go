@@ -54,6 +54,18 @@ func TestExplanations(t *testing.T) {
 			x: storage.Explanation{Message: over, Paused: true}, blockers: []string{"paused", "lease expired at 2026-03-01T12:00:00Z, will be reclaimed"},
 		},
 		"lease expired on the last attempt": {x: storage.Explanation{Message: over, LastAttempt: true}, blockers: []string{"last attempt: 2 of 3"}},
+		"unhandled": {
+			x: storage.Explanation{Message: with(delayed, func(m *storage.Message) {
+				m.ReasonCode = "unhandled"
+				m.LastError = "no handler (unhandled since " + beforeText + ")"
+			})},
+			blockers: []string{"unhandled since " + beforeText + ", delayed until " + laterText + `: "no handler"`},
+			earliest: later,
+		},
+		"result dropped": {
+			x:        storage.Explanation{Message: with(finished(storage.StateCompleted, 0), func(m *storage.Message) { m.ReasonCode = "result_dropped" })},
+			blockers: []string{"finished: completed (result dropped) at " + beforeText},
+		},
 		"behind":                            {x: storage.Explanation{Message: pending, Parked: true, Head: head}, blockers: []string{"behind message " + id + " of its key"}, blocking: id},
 		"blocked":                           {x: storage.Explanation{Message: pending, Parked: true, Head: head, HeadState: storage.StateDead}, blockers: []string{"key blocked by dead message " + id}, blocking: id},
 		"key is advancing":                  {x: storage.Explanation{Message: with(pending, func(m *storage.Message) { m.OrderingKey = "k" }), Parked: true}, blockers: []string{"waiting for its ordering key to advance"}},

@@ -178,7 +178,8 @@ func suspect(q *counts.Queue, recent history.Series) suspicion {
 	heldUp := st.Blocked > 0 && (stalled || st.Dead > 0 || st.Delayed() > 0 || running > NormalWait || len(PausedGroups(q.Queue)) > 0)
 	backlog := !q.Paused && (waiting || st.LeaseExpired > 0)
 	uningested := !st.OldestIncoming.IsZero() && st.AsOf.Sub(st.OldestIncoming) > NormalWait
-	if backlog || uningested || full || heldUp || running > 2*q.DefaultLease {
+	mayBeUnhandled := st.Delayed() > 0 && recent.Total().Released > 0
+	if backlog || mayBeUnhandled || uningested || full || heldUp || running > 2*q.DefaultLease {
 		return likely
 	}
 	onlyDelayed := stalled && st.Delayed() > 0

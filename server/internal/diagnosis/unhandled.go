@@ -1,0 +1,67 @@
+package diagnosis
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/queuebox/queuebox/internal/wireid"
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// findUnhandled looks for a message that waits because workers have no handler for it (S19). It
+// searches the queue only after releases. The history may not show those yet, so it otherwise checks
+// the next delayed message.
+func (dg *Diagnoser) findUnhandled(ctx context.Context, d *diagnosis) error {
+	p := storage.ListMessagesParams{
+		QueueID:     d.queue.ID,
+		States:      []storage.State{storage.StatePending},
+		ReasonCodes: []string{api.CodeUnhandled},
+		Limit:       1,
+		Bounded:     true,
+	}
+	var searches []storage.ListMessagesParams
+	if d.delayed {
+		next := p
+		next.Refs = []storage.Ref{d.NextDelayed.Ref}
+		searches = append(searches, next)
+	}
+	if d.recent.Total().Released > 0 {
+		searches = append(searches, p)
+	}
+	call, cancel := dg.db.Statement(ctx)
+	defer cancel()
+	for i := 0; i < len(searches) && !d.unhandled.Problem; i++ {
+		page, err := dg.db.ListMessages(call, searches[i])
+		if err != nil {
+			return err
+		}
+		if len(page.Messages) > 0 {
+			d.describeUnhandled(&page.Messages[0])
+		}
+	}
+	return nil
+}
+
+// describeUnhandled sets d.unhandled if m is unhandled.
+func (d *diagnosis) describeUnhandled(m *storage.Message) {
+	text, since, ok := api.Unhandled(m)
+	// A handler that postpones a message leaves its last error as it was.
+	if !ok || m.ReadyTime.Sub(m.ClaimTime) > api.UnhandledGrace {
+		return
+	}
+	subject := "a message"
+	if m.Task() != "" {
+		subject = "task " + quoteText(m.Task(), 120)
+	}
+	id := wireid.Message(m.Ref)
+	d.unhandled = QueueFinding{
+		Cause:     api.CauseRepeatedReleases,
+		Problem:   true,
+		MessageID: id,
+		Command:   d.command("messages list --reason-code=" + api.CodeUnhandled),
+		Description: fmt.Sprintf("Workers have no handler for %s. Message %s has been unhandled for %v.%s "+
+			"Deploy a worker that handles it. After an hour, it uses attempts and becomes a dead letter.",
+			subject, id, d.since(since), naming("The error is", text)),
+	}
+}
