@@ -3,8 +3,10 @@ package admin
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
@@ -28,6 +30,8 @@ type declaration struct {
 	defaults storage.QueueSettings
 	// create allows it to create a missing queue, and replace to change an existing one.
 	create, replace bool
+	// replaceUnused allows it to change a queue that nobody has configured and no worker has used.
+	replaceUnused bool
 	// deferring keeps it from replacing a worker's declaration.
 	deferring bool
 }
@@ -41,7 +45,8 @@ func (a *Admin) DeclareQueue(ctx context.Context, c access.Caller, name string, 
 }
 
 // DeclareQueueDeferring is DeclareQueue for a process that may not be one of the queue's workers,
-// whatever its role. It does not replace settings that DeclareQueue has declared.
+// whatever its role. It does not replace settings that DeclareQueue has declared. A producer's
+// enqueue can create the queue first, so it needs no worker role while the queue is not yet in use.
 func (a *Admin) DeclareQueueDeferring(ctx context.Context, c access.Caller, name string, s api.Settings) (Declared, error) {
 	return a.declareQueue(ctx, c, name, s, true)
 }
@@ -53,13 +58,14 @@ func (a *Admin) declareQueue(ctx context.Context, c access.Caller, name string, 
 	}
 	worker := c.As(access.ActClaim)
 	res, err = a.declare(ctx, c, declaration{
-		queue:     name,
-		owner:     api.OwnerDeclaration,
-		settings:  s,
-		defaults:  a.catalog.Defaults(name),
-		deferring: deferring,
-		create:    a.cfg.CreateQueues,
-		replace:   a.cfg.CreateQueues && a.access.Permits(&worker, name),
+		queue:         name,
+		owner:         api.OwnerDeclaration,
+		settings:      s,
+		defaults:      a.catalog.Defaults(name),
+		deferring:     deferring,
+		create:        a.cfg.CreateQueues,
+		replace:       a.cfg.CreateQueues && a.access.Permits(&worker, name),
+		replaceUnused: a.cfg.CreateQueues && deferring,
 	})
 	const policy = "retry_policy."
 	if invalid, ok := errors.AsType[*api.Error](err); ok && invalid.Reason == api.ReasonInvalidArgument && len(invalid.Violations) > 0 {
@@ -112,11 +118,11 @@ func (a *Admin) declare(ctx context.Context, c access.Caller, d declaration) (De
 		if errors.Is(err, storage.ErrQueueNotFound) && d.create {
 			return a.createDeclared(ctx, c, d)
 		}
-		if err != nil || !d.replace {
+		if err != nil {
 			return old, err
 		}
-		if d.deferring && api.DeclaredByWorker(&old.QueueSettings) {
-			return old, nil
+		if allowed, err := a.mayReplace(ctx, &d, &old); err != nil || !allowed {
+			return old, err
 		}
 		s, err := api.Declare(old.QueueSettings, d.defaults, d.owner, d.settings, d.deferring)
 		if err != nil {
@@ -132,6 +138,41 @@ func (a *Admin) declare(ctx context.Context, c access.Caller, d declaration) (De
 		a.access.Audit(ctx, c, d.queue, nil, "settings", access.AuditText(d.settings.String()))
 	}
 	return Declared{Queue: q, Applied: applied, Differences: d.settings.Differences(&q.QueueSettings)}, nil
+}
+
+// mayReplace reports whether d may replace the declaration of q.
+func (a *Admin) mayReplace(ctx context.Context, d *declaration, q *storage.Queue) (bool, error) {
+	switch {
+	case d.deferring && api.DeclaredByWorker(&q.QueueSettings):
+		return false, nil
+	case d.replace:
+		return true, nil
+	case !d.replaceUnused || q.Paused || api.Configured(&q.QueueSettings):
+		return false, nil
+	case api.Declares(&q.QueueSettings, d.settings):
+		return false, nil // nothing would change, so do not read the messages
+	}
+	return a.unused(ctx, q)
+}
+
+// unused reports whether the messages of q show that no worker has claimed from it.
+func (a *Admin) unused(ctx context.Context, q *storage.Queue) (bool, error) {
+	// The counts miss a message that was claimed and is now ready, scheduled or cancelled. Workers
+	// take the oldest messages first, so look at those too.
+	const checked = 100
+	page, err := a.db.ListMessages(ctx, storage.ListMessagesParams{QueueID: q.ID, OldestFirst: true, Limit: checked})
+	if err != nil || slices.ContainsFunc(page.Messages, func(m storage.Message) bool { return !m.ClaimTime.IsZero() }) {
+		return false, err
+	}
+	st, err := a.db.QueueStats(ctx, q.ID, storage.CountOptions{Completed: true})
+	if err != nil || st.Running+st.LeaseExpired+st.Retrying+st.Completed+st.Dead > 0 {
+		return false, err
+	}
+	if st.AsOf.Sub(q.CreateTime) < q.CompletedRetention {
+		return true, nil
+	}
+	// Retention may have removed what workers did, unless one of the first messages still waits.
+	return !st.OldestReady.IsZero() && st.OldestReady.Sub(q.CreateTime) < time.Minute, nil
 }
 
 func (a *Admin) createDeclared(ctx context.Context, c access.Caller, d declaration) (storage.Queue, error) {

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,6 +17,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker"
 	"github.com/queuebox/queuebox/server/internal/replica/replicatest"
 	"github.com/queuebox/queuebox/server/options"
 	"github.com/queuebox/queuebox/storage"
@@ -114,7 +116,7 @@ func TestI9DeclaredValueYieldsToAnOperatorsBound(t *testing.T) {
 	require.Equal(t, time.Minute, declareQueue(h, "q", api.Settings{}).Queue.DefaultLease, "the default is below the minimum")
 }
 
-func TestI8ProducerDeclaresOnlyAMissingQueue(t *testing.T) {
+func TestI8ProducerThatDoesNotDeferDeclaresOnlyAMissingQueue(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	declare := func(role auth.Role, name string, attempts int32) admin.Declared {
@@ -130,6 +132,64 @@ func TestI8ProducerDeclaresOnlyAMissingQueue(t *testing.T) {
 	require.EqualValues(t, 1, declare(auth.Producer, "new", 1).Queue.MaxAttempts)
 	require.EqualValues(t, 5, declare(auth.Worker, "new", 5).Queue.MaxAttempts)
 	require.EqualValues(t, 5, declare(auth.Producer, "new", 1).Queue.MaxAttempts)
+}
+
+// declareAsProducer declares the attempts of queue "q" as an SDK's producer does.
+func declareAsProducer(h *replicatest.Replica, attempts int32) admin.Declared {
+	h.T.Helper()
+	c := access.Caller{Principal: &auth.Principal{Name: "p", Grants: []auth.Grant{{Role: auth.Producer, Pattern: "*"}}}}
+	res, err := h.DeclareQueueDeferring(h.T.Context(), c, "q", api.Settings{MaxAttempts: &attempts})
+	require.NoError(h.T, err)
+	return res
+}
+
+func TestI8ProducerDeclaresTheQueueThatItsEnqueueCreated(t *testing.T) {
+	h := replicatest.New(t)
+	h.Add(2)
+	require.True(t, declareAsProducer(h, 10).Applied)
+	require.False(t, declareAsProducer(h, 10).Applied)
+	require.True(t, declareAsProducer(h, 7).Applied, "a second release changes it")
+	require.EqualValues(t, 7, h.Take().Message.MaxAttempts, "S17: earlier messages follow the declaration")
+
+	require.False(t, declareAsProducer(h, 1).Applied, "the queue is in use")
+	declareQueue(h, "q", api.Settings{MaxAttempts: new(int32(3))})
+	require.EqualValues(t, 3, h.Take().Message.MaxAttempts)
+}
+
+func TestI8ProducerCannotChangeAQueueInUse(t *testing.T) {
+	complete := func(h *replicatest.Replica) { require.NoError(h.T, h.Apply(replicatest.Complete(h.Take()))) }
+	for name, tc := range map[string]struct {
+		arrange func(*replicatest.Replica)
+		applies bool
+	}{
+		"unused for long": {applies: true, arrange: func(*replicatest.Replica) { time.Sleep(48 * time.Hour) }},
+		"running":         {arrange: func(h *replicatest.Replica) { h.Take() }},
+		"completed":       {arrange: complete},
+		"released": {arrange: func(h *replicatest.Replica) {
+			require.NoError(h.T, h.Apply(broker.Settlement{Queue: "q", Claim: api.RefOf(h.Take()), Action: storage.ActionRelease}))
+		}},
+		"newest message completed": {arrange: func(h *replicatest.Replica) {
+			h.Add(100)
+			require.NoError(h.T, replicatest.ErrorOf(h.Enqueue(h.T.Context(), access.Caller{}, []storage.NewMessage{{Queue: "q", Priority: 1}})))
+			complete(h)
+		}},
+		"used before the retention": {arrange: func(h *replicatest.Replica) {
+			complete(h)
+			time.Sleep(48 * time.Hour)
+			h.Add(1)
+		}},
+		"configured": {arrange: func(h *replicatest.Replica) { updateQueue(h, api.Settings{MaxInFlight: new(int32(3))}) }},
+		"declared":   {arrange: func(h *replicatest.Replica) { declareQueue(h, "q", api.Settings{MaxInFlight: new(int32(3))}) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				h := replicatest.Attach(t, replicatest.VirtualStore(t))
+				h.Add(1)
+				tc.arrange(h)
+				require.Equal(t, tc.applies, declareAsProducer(h, 1).Applied)
+			})
+		})
+	}
 }
 
 func TestI8DeferringDeclarationKeepsAWorkers(t *testing.T) {

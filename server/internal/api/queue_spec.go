@@ -398,6 +398,17 @@ func DeclaredByWorker(s *storage.QueueSettings) bool {
 	return c.Declared != Settings{} && !c.Deferring
 }
 
+// Configured reports whether the operator or the configuration file has chosen any setting of s.
+func Configured(s *storage.QueueSettings) bool {
+	c := choicesOf(s)
+	return len(c.Operator) > 0 || c.Configured != Settings{}
+}
+
+// Declares reports whether d is the application's declaration in s.
+func Declares(s *storage.QueueSettings, d Settings) bool {
+	return choicesOf(s).Declared.String() == d.String()
+}
+
 // Declare returns what becomes of the settings old if d replaces the previous declaration of owner,
 // which is OwnerDeclaration or OwnerConfiguration. d must have passed [CheckDeclaration]. Declare
 // refuses a lease outside the default bounds, but a conflict with an operator's value is no error.

@@ -221,7 +221,7 @@ type diagnosis struct {
 	refused                  QueueFinding         // set if the queue has refused messages
 	rejected                 QueueFinding         // set if the queue's sources have rejected events
 	dead                     QueueFinding         // set if the dead letters are a problem
-	unhandled QueueFinding // set if a message waits for a worker that can handle it
+	unhandled                QueueFinding         // set if a message waits for a worker that can handle it
 	recentDead               int                  // dead letters of the last deadMemory, at most deadSample
 	retryingKeys             []storage.BlockedKey // keys whose head has a long wait for a retry
 	oldestIncoming           time.Time            // set if rows await ingestion
