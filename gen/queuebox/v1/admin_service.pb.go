@@ -284,7 +284,8 @@ const (
 	QueueCause_QUEUE_CAUSE_CONFIG_MISMATCH QueueCause = 28
 	// The server could not read all that a diagnosis needs, so it may have missed a problem.
 	QueueCause_QUEUE_CAUSE_DIAGNOSIS_INCOMPLETE QueueCause = 29
-	// Workers keep releasing messages instead of processing them, for example because a lock is busy.
+	// Workers keep releasing messages instead of processing them, for example because a lock is busy
+	// or a task has no handler.
 	QueueCause_QUEUE_CAUSE_REPEATED_RELEASES QueueCause = 30
 	// Applications committed messages that the server has not yet added to this queue, which may not
 	// exist.
@@ -2599,7 +2600,7 @@ type MessageFilter struct {
 	WorkerId *string `protobuf:"bytes,7,opt,name=worker_id,json=workerId,proto3,oneof" json:"worker_id,omitempty"`
 	// Message IDs to match.
 	MessageIds []string `protobuf:"bytes,8,rep,name=message_ids,json=messageIds,proto3" json:"message_ids,omitempty"`
-	// Values of reason_code to match. Workers set the code when they call DeadLetter.
+	// Values of reason_code to match. See Message.reason_code.
 	ReasonCodes []string `protobuf:"bytes,9,rep,name=reason_codes,json=reasonCodes,proto3" json:"reason_codes,omitempty"`
 	// A message must have all of these attributes, with exactly these values. At most 64 entries.
 	Attributes map[string]string `protobuf:"bytes,10,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`

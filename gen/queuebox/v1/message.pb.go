@@ -508,7 +508,7 @@ type Message struct {
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	// When the message expires, if set. An expired message is dead-lettered instead of delivered.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
-	// Error text from the most recent Retry or DeadLetter.
+	// Error text from the most recent Retry, DeadLetter, unhandled_error or result_error.
 	LastError string `protobuf:"bytes,15,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
 	// Why the message was dead-lettered.
 	DeadReason DeadReason `protobuf:"varint,16,opt,name=dead_reason,json=deadReason,proto3,enum=queuebox.v1.DeadReason" json:"dead_reason,omitempty"`
@@ -522,7 +522,8 @@ type Message struct {
 	// with the admin role; producers read the result with WaitMessage. ListMessages omits this field
 	// unless include_payload is set.
 	Result []byte `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
-	// Reason code from the most recent DeadLetter. A later Retry clears it.
+	// Reason code that accompanies last_error: the one passed to DeadLetter, "unhandled" after an
+	// unhandled_error, or "result_dropped" after a result_error. A later Retry clears it.
 	ReasonCode string `protobuf:"bytes,21,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// When the message was most recently claimed.
 	ClaimTime *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=claim_time,json=claimTime,proto3" json:"claim_time,omitempty"`

@@ -1337,7 +1337,8 @@ type DeclareQueueRequest struct {
 	// Maximum number of messages claimed per second in each group; 0 means unlimited.
 	MaxClaimsPerSecondPerGroup *float64 `protobuf:"fixed64,12,opt,name=max_claims_per_second_per_group,json=maxClaimsPerSecondPerGroup,proto3,oneof" json:"max_claims_per_second_per_group,omitempty"`
 	// Set by a process that may not be one of the queue's workers, whatever its role. The call then
-	// only compares if the queue has settings that were declared without this field.
+	// only compares if the queue has settings that were declared without this field. It needs no
+	// worker role to change a queue that nobody has configured and no worker has used.
 	DeferToWorkers bool `protobuf:"varint,13,opt,name=defer_to_workers,json=deferToWorkers,proto3" json:"defer_to_workers,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

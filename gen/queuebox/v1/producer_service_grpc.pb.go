@@ -60,9 +60,9 @@ type ProducerServiceClient interface {
 	ReleaseBatch(ctx context.Context, in *ReleaseBatchRequest, opts ...grpc.CallOption) (*ReleaseBatchResponse, error)
 	// DeclareQueue creates a missing queue with the given settings. If the queue exists and the
 	// caller has the worker role, the settings replace the queue's previous declaration as a whole;
-	// an operator's values still win. For other callers it only compares. So it does if the server
-	// does not create queues, and then fails with QUEUE_NOT_FOUND for a missing queue. It is safe to
-	// retry.
+	// an operator's values still win. For other callers it only compares, except as defer_to_workers
+	// describes. It also only compares if the server does not create queues, and then fails with
+	// QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
 	DeclareQueue(ctx context.Context, in *DeclareQueueRequest, opts ...grpc.CallOption) (*DeclareQueueResponse, error)
 }
 
@@ -185,9 +185,9 @@ type ProducerServiceServer interface {
 	ReleaseBatch(context.Context, *ReleaseBatchRequest) (*ReleaseBatchResponse, error)
 	// DeclareQueue creates a missing queue with the given settings. If the queue exists and the
 	// caller has the worker role, the settings replace the queue's previous declaration as a whole;
-	// an operator's values still win. For other callers it only compares. So it does if the server
-	// does not create queues, and then fails with QUEUE_NOT_FOUND for a missing queue. It is safe to
-	// retry.
+	// an operator's values still win. For other callers it only compares, except as defer_to_workers
+	// describes. It also only compares if the server does not create queues, and then fails with
+	// QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
 	DeclareQueue(context.Context, *DeclareQueueRequest) (*DeclareQueueResponse, error)
 	mustEmbedUnimplementedProducerServiceServer()
 }

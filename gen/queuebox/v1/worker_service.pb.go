@@ -1430,9 +1430,9 @@ type ReleaseRequest struct {
 	// the stored text, and empty clears it.
 	Progress *string `protobuf:"bytes,7,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	// Why this worker cannot handle the message, such as that it does not know the task. The message
-	// shows the text in its last_error, and the server chooses the delay. From an hour after the
-	// message was first found unhandled, the call has the effect of Retry. Cannot be combined with
-	// delay_ms.
+	// shows the text in its last_error, with the reason code "unhandled", and the server chooses the
+	// delay. From an hour after the message was first found unhandled, the call has the effect of
+	// Retry. Cannot be combined with delay_ms.
 	UnhandledError string `protobuf:"bytes,8,opt,name=unhandled_error,json=unhandledError,proto3" json:"unhandled_error,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1530,7 +1530,7 @@ type ReleaseResponse struct {
 	// True if an earlier call with this token already released the message.
 	AlreadySettled bool `protobuf:"varint,1,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
 	// Normally RELEASED. It is DEAD if the message has passed its expire_time, and CANCELLED if
-	// cancellation was requested.
+	// cancellation was requested. With unhandled_error, it can be any outcome of Retry.
 	Outcome SettleOutcome `protobuf:"varint,2,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
 	// When the message becomes claimable again.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`

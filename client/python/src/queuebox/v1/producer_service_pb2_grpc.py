@@ -122,9 +122,9 @@ class ProducerServiceServicer(object):
     def DeclareQueue(self, request, context):
         """DeclareQueue creates a missing queue with the given settings. If the queue exists and the
         caller has the worker role, the settings replace the queue's previous declaration as a whole;
-        an operator's values still win. For other callers it only compares. So it does if the server
-        does not create queues, and then fails with QUEUE_NOT_FOUND for a missing queue. It is safe to
-        retry.
+        an operator's values still win. For other callers it only compares, except as defer_to_workers
+        describes. It also only compares if the server does not create queues, and then fails with
+        QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
