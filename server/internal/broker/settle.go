@@ -8,6 +8,7 @@ import (
 
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/broker/unhandled"
 	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/server/internal/telemetry"
 	"github.com/queuebox/queuebox/storage"
@@ -350,20 +351,42 @@ func (b *settleBatch) flush(ctx context.Context) error {
 
 // apply sends settlements to storage. index[k] is the index of sent[k] in the request.
 func (b *settleBatch) apply(ctx context.Context, sent []storage.Settlement, index []int) ([]storage.Settled, time.Time, error) {
-	var unhandled []int
+	var planned []int
 	for k, i := range index {
 		if b.in[i].UnhandledError != "" {
-			unhandled = append(unhandled, k)
+			planned = append(planned, k)
 		}
 	}
-	if err := b.planUnhandled(ctx, sent, unhandled); err != nil {
+	planner := unhandled.Planner{DB: b.db, Counts: b.catalog.Counts}
+	if err := planner.Plan(ctx, sent, planned); err != nil {
 		return nil, time.Time{}, err
 	}
 	results, now, err := b.batcher.Settle(ctx, b.caller.FairnessKey, sent)
 	if err == nil {
-		b.replayUnhandled(ctx, sent, unhandled, results)
+		b.replayUnhandled(ctx, sent, planned, results)
 	}
 	return results, now, err
+}
+
+// replayUnhandled corrects the results of repeated requests (S5). The message has changed since the
+// first request, so the planner may have chosen a retry instead of a release, or the reverse. The
+// claim is settled, so sending the other action only reads the recorded result.
+func (b *settleBatch) replayUnhandled(ctx context.Context, sent []storage.Settlement, indexes []int, results []storage.Settled) {
+	for _, k := range indexes {
+		if results[k].Status != storage.ItemSettled {
+			continue
+		}
+		other := storage.Settlement{Ref: sent[k].Ref, Token: sent[k].Token, Action: storage.ActionRelease}
+		if sent[k].Action == storage.ActionRelease {
+			other.Action = storage.ActionRetry
+		}
+		again, _, err := b.batcher.Settle(ctx, b.caller.FairnessKey, []storage.Settlement{other})
+		if err != nil {
+			results[k] = storage.Settled{Status: storage.ItemUnknown}
+			continue
+		}
+		results[k] = again[0]
+	}
 }
 
 // record reports the results to the recorder. index[k] is the index of sent[k] in the request. The

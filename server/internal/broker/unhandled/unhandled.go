@@ -1,0 +1,95 @@
+// Package unhandled decides what happens to a message for which a worker has no handler (S19).
+package unhandled
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/api"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
+	"github.com/queuebox/queuebox/server/internal/store"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// An unhandled message waits for as long as it has been unhandled, within these bounds.
+const (
+	minDelay = 5 * time.Second
+	maxDelay = time.Minute
+	// In a large queue, the upper bound is spacing per message, up to maxBacklogDelay. The
+	// workers would otherwise do nothing but release, and never reach messages of a lower priority.
+	spacing         = 5 * time.Millisecond
+	maxBacklogDelay = 10 * time.Minute
+	maxJitter       = 0.2
+)
+
+// Planner chooses between releasing and retrying unhandled messages.
+type Planner struct {
+	DB     *store.DB
+	Counts *counts.Cache
+}
+
+// Plan sets the action, the delay and the error of the releases at the given indexes of sent. It
+// reads their messages, with one call for each queue.
+func (p Planner) Plan(ctx context.Context, sent []storage.Settlement, indexes []int) error {
+	if len(indexes) == 0 {
+		return nil
+	}
+	call, cancel := p.DB.Statement(ctx)
+	defer cancel()
+	refs := map[int64][]storage.Ref{}
+	for _, k := range indexes {
+		ref := sent[k].Ref
+		refs[ref.QueueID] = append(refs[ref.QueueID], ref)
+	}
+	found := map[storage.Ref]*storage.Message{}
+	for id, list := range refs {
+		page, err := p.DB.ListMessages(call, storage.ListMessagesParams{QueueID: id, Refs: list, Limit: len(list)})
+		if err != nil {
+			return err
+		}
+		for i := range page.Messages {
+			found[page.Messages[i].Ref] = &page.Messages[i]
+		}
+	}
+	for _, k := range indexes {
+		// Without a message, the settlement fails and reports why.
+		sent[k].Delay = minDelay
+		if m := found[sent[k].Ref]; m != nil {
+			p.planOne(ctx, &sent[k], m)
+		}
+	}
+	return nil
+}
+
+// planOne plans s, which releases m as unhandled.
+func (p Planner) planOne(ctx context.Context, s *storage.Settlement, m *storage.Message) {
+	_, since, ok := api.Unhandled(m)
+	if !ok {
+		since = m.ClaimTime
+	}
+	age := m.ClaimTime.Sub(since)
+	if age < api.UnhandledGrace {
+		s.Error = api.UnhandledError(s.Error, since)
+		s.Delay = p.delay(ctx, m.Ref.QueueID, age)
+		return
+	}
+	s.Action = storage.ActionRetry
+	s.HasDelay = false
+	// A dead letter does not keep the time, so that a redrive gives it another grace period.
+	if m.MaxAttempts == 0 || m.Attempt < m.MaxAttempts {
+		s.Error = api.UnhandledError(s.Error, since)
+	}
+}
+
+// delay returns the delay for a message that has been unhandled for the given time.
+func (p Planner) delay(ctx context.Context, queueID int64, age time.Duration) time.Duration {
+	delay := max(age, minDelay)
+	if delay > maxDelay {
+		size, _ := p.Counts.RoughSize(ctx, queueID) // without a count, the usual bound applies
+		spread := min(time.Duration(size)*spacing, maxBacklogDelay)
+		delay = min(delay, max(spread, maxDelay))
+	}
+	jitter := maxJitter * rand.Float64() //nolint:gosec // Jitter need not be unpredictable.
+	return time.Duration(float64(delay) * (1 - jitter))
+}
