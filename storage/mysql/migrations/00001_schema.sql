@@ -673,6 +673,20 @@ BEGIN
 END
 -- +goose StatementEnd
 
+-- Fails in autocommit mode, where no savepoint outlives its statement. MySQL has no variable that
+-- shows an open transaction, and a client's own check could be overtaken by its ROLLBACK.
+DROP PROCEDURE IF EXISTS queuebox_check_transaction;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_check_transaction()
+    CONTAINS SQL SQL SECURITY DEFINER
+BEGIN
+    DECLARE EXIT HANDLER FOR 1305
+        SIGNAL SQLSTATE '25000' SET MYSQL_ERRNO = 31003, MESSAGE_TEXT = 'queuebox: no_transaction: begin a transaction first';
+    SAVEPOINT queuebox_check_transaction;
+    RELEASE SAVEPOINT queuebox_check_transaction;
+END
+-- +goose StatementEnd
+
 -- Settles a claimed message and returns the outcome, or no row if the claim is lost. It ignores the
 -- arguments that do not belong to the action.
 DROP PROCEDURE IF EXISTS queuebox_settle;
@@ -691,6 +705,10 @@ BEGIN
     DECLARE v_action INT DEFAULT CASE p_action WHEN 'complete' THEN 1 WHEN 'retry' THEN 2 WHEN 'dead_letter' THEN 3 END;
     DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
     DECLARE v_time DATETIME(6);
+    IF p_action = 'complete_in_transaction' THEN
+        CALL queuebox_check_transaction();
+        SET v_action = 1;
+    END IF;
     CALL queuebox_mark(p_queue, v_action, p_message_id, p_claim_token, p_delay_ms, IF(v_action = 3, p_reason_code, NULL),
         IF(v_action = 1, NULL, p_error), IF(v_action = 1, p_result, NULL), FALSE, v_outcome, v_dead_reason, v_time, v_delay_us);
     SELECT CASE v_outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
@@ -783,7 +801,7 @@ BEGIN
         SET v_name = JSON_UNQUOTE(JSON_EXTRACT(v_names, CONCAT('$[', v_n, ']'))), v_n = v_n + 1;
         IF v_name NOT IN ('content_type', 'attributes', 'metadata', 'idempotency_key', 'ordering_key', 'priority', 'delay_ms',
             'available_time', 'max_attempts', 'expire_time', 'group_key', 'batch_key', 'batch_queue', 'after_batch',
-            'require_success', 'replace_pending', 'max_delay_ms', 'group_inherited', 'batch_inherited') THEN
+            'require_success', 'replace_pending', 'max_delay_ms', 'group_inherited', 'batch_inherited', 'require_transaction') THEN
             CALL queuebox_reject(CONCAT('options_unknown_name: there is no option ', LEFT(v_name, 64)));
         END IF;
         SET v_value = JSON_EXTRACT(p_options, CONCAT('$.', v_name));
@@ -803,9 +821,13 @@ BEGIN
         ELSEIF v_name = 'metadata' THEN
             CALL queuebox_check_map(v_name, v_value, 4096);
             SET v_metadata = v_value;
-        ELSEIF v_name IN ('require_success', 'replace_pending', 'group_inherited', 'batch_inherited') THEN
+        ELSEIF v_name IN ('require_success', 'replace_pending', 'group_inherited', 'batch_inherited', 'require_transaction') THEN
             IF v_value NOT IN ('true', 'false', '1', '0') THEN
                 CALL queuebox_reject(CONCAT(v_name, '_not_boolean: pass true, false, 1 or 0'));
+            ELSEIF v_name = 'require_transaction' THEN
+                IF v_value IN ('true', '1') THEN
+                    CALL queuebox_check_transaction();
+                END IF;
             ELSEIF v_name = 'require_success' THEN
                 SET v_require_success = v_value IN ('true', '1');
             ELSEIF v_name = 'group_inherited' THEN
