@@ -1,43 +1,85 @@
 // Adapts drivers and ORMs. Their types are structural, so that none of them must be installed.
+// Each `run` hands its statement to the library before it returns. It calls `then` on a lazy query,
+// because `await` would start the query one microtask later.
 
-import { dialects, type Dialect, type SqlValue, type Transaction } from "./dialects.js";
+import type { EventEmitter } from "node:events";
+import { allInOrder } from "./async.js";
+import { dialects, type Database, type Dialect, type Rows, type SqlValue } from "./dialects.js";
 import * as v from "./validate.js";
 
-/** Adapts a `pg.Client`, or the result of `pool.connect()`, after `BEGIN`. */
-export function fromPg(client: {
+interface PgClient {
   query(sql: string, values: unknown[]): Promise<{ rows: unknown[] }>;
-  getTypeParser: unknown;
-}): Transaction {
-  expect(client?.getTypeParser, "a pg.Client or the result of pool.connect()");
+}
+
+/** Adapts a `pg.Client`, a `pg.Pool` or the result of `pool.connect()`. */
+export function fromPg(client: PgClient): Database {
+  expect(
+    typeof client?.query === "function",
+    "a pg.Client, a pg.Pool or the result of pool.connect()",
+  );
   return {
     dialect: "postgres",
+    kind: "getTypeParser" in client ? "connection" : "pool",
     run: async (sql, values) => (await client.query(sql, values)).rows,
+    isOpen: () => inPgTransaction(client),
+    onRollback: (undo) => watchPgTransaction(client, undo),
   };
 }
 
-/** Adapts the argument of the callback of `sql.begin` in postgres.js. */
-export function fromPostgresJs(tx: {
-  unsafe(sql: string, values: never[]): PromiseLike<readonly unknown[]>;
-  savepoint: unknown;
-}): Transaction {
-  expect(tx?.savepoint, "the argument of the callback of sql.begin()");
-  return { dialect: "postgres", run: async (sql, values) => tx.unsafe(sql, values as never[]) };
+/** Reads the status of a pg.Client. It is stale while a query, such as ROLLBACK, is under way. */
+function inPgTransaction(client: unknown): boolean | undefined {
+  const pg = client as { readyForQuery?: boolean; getTransactionStatus?(): string | null };
+  const status = pg?.readyForQuery ? pg.getTransactionStatus?.() : undefined;
+  return status ? status !== "I" : undefined;
 }
 
-/** Adapts a `mysql2/promise` connection, or the result of `pool.getConnection()`, after `BEGIN`. */
+/** Follows the responses of a pg.Client until its transaction ends. */
+function watchPgTransaction(client: unknown, undo: () => void): void {
+  const { connection } = Object(client) as { connection?: EventEmitter };
+  if (!connection?.on || inPgTransaction(client) === false) return;
+  let command = "";
+  let laterSavepoints = 0;
+  const onCommand = ({ text }: { text: string }) => (command = text);
+  const onReady = ({ status }: { status: string }) => {
+    const ended = status === "I";
+    if (command === "ROLLBACK" && (ended || laterSavepoints === 0)) undo();
+    else if (command === "SAVEPOINT") laterSavepoints++;
+    else if (laterSavepoints > 0 && /^(ROLLBACK|RELEASE)$/.test(command)) laterSavepoints--;
+    command = "";
+    if (ended) connection.off("commandComplete", onCommand).off("readyForQuery", onReady);
+  };
+  connection.setMaxListeners(0).on("commandComplete", onCommand).on("readyForQuery", onReady);
+}
+
+/** Adapts the `sql` object of postgres.js, or the argument of the callback of `sql.begin`. */
+export function fromPostgresJs(sql: {
+  unsafe(sql: string, values: never[]): PromiseLike<Rows>;
+}): Database {
+  expect(
+    typeof sql?.unsafe === "function",
+    "a postgres.js object or the argument of the callback of sql.begin()",
+  );
+  const outside = "release" in sql ? "connection" : "pool";
+  return {
+    dialect: "postgres",
+    kind: "savepoint" in sql ? "transaction" : outside,
+    run: async (text, values) => sql.unsafe(text, values as never[]).then((rows) => rows),
+  };
+}
+
+/** Adapts a connection or a pool from `mysql2/promise`. */
 export function fromMysql2(connection: {
   query(sql: string): Promise<[unknown, unknown]>;
   execute(sql: string, values: SqlValue[]): Promise<[unknown, unknown]>;
-  /** Excludes a pool, which can run each statement on a different connection. */
-  getConnection?: never;
-}): Transaction {
+}): Database {
   // Only the callback API has a promise method.
   expect(
-    connection?.execute !== undefined && !connection.getConnection && !("promise" in connection),
-    "a connection from mysql2/promise",
+    connection?.execute !== undefined && !("promise" in connection),
+    "a connection or a pool from mysql2/promise",
   );
   return {
     dialect: "mysql",
+    kind: "getConnection" in connection ? "pool" : "connection",
     // MySQL cannot prepare every statement that controls a transaction.
     async run(sql, values) {
       const [results] = await (values.length
@@ -45,54 +87,75 @@ export function fromMysql2(connection: {
         : connection.query(sql));
       return firstResultSet(results);
     },
-    isOpen: async () => inMysqlTransaction(await connection.query("DO 0")),
   };
 }
 
-/** Adapts a `Transaction` from `mssql`. */
-export function fromMssql(transaction: {
+/** Adapts a `Transaction` or a `ConnectionPool` from `mssql`. */
+export function fromMssql(source: {
   request(): {
     input(name: string, value: unknown): unknown;
     query(sql: string): Promise<{ recordset?: unknown[] }>;
   };
-  rollback(): Promise<unknown>;
-}): Transaction {
-  expect(typeof transaction?.rollback === "function", "an mssql Transaction");
+  rollback?(): Promise<unknown>;
+}): Database {
+  expect(typeof source?.request === "function", "an mssql Transaction or ConnectionPool");
+  const run = async (sql: string, values: SqlValue[]) => {
+    const request = source.request();
+    values.forEach((value, i) => request.input(`p${i + 1}`, value));
+    return (await request.query(sql)).recordset ?? [];
+  };
   return {
     dialect: "sqlserver",
-    async run(sql, values) {
-      const request = transaction.request();
-      values.forEach((value, i) => request.input(`p${i + 1}`, value));
-      return (await request.query(sql)).recordset ?? [];
+    kind: source.rollback ? "transaction" : "pool",
+    run,
+    // While a request is in progress, mssql refuses other requests, including the commit.
+    async runAll(statements) {
+      const results = [];
+      for (const statement of statements) results.push(await run(...statement));
+      return results;
     },
-    rollback: () => transaction.rollback(),
+    rollback: async () => source.rollback?.(),
   };
 }
 
 interface KnexTransaction {
   raw(sql: string, values: SqlValue[]): PromiseLike<unknown>;
-  isCompleted(): boolean;
-  commit(): unknown;
+  isCompleted?(): boolean;
+  commit?(): unknown;
+  executionPromise?: Promise<unknown>;
   parentTransaction?: KnexTransaction;
 }
 
-/** Adapts a transaction from `knex.transaction()`. */
-export function fromKnex(trx: KnexTransaction, dialect: Dialect): Transaction {
-  expect(typeof trx?.isCompleted === "function", "a transaction from knex.transaction()");
+/** Adapts a Knex instance, or a transaction from `knex.transaction()`. */
+export function fromKnex(trx: KnexTransaction, dialect: Dialect): Database {
+  expect(
+    typeof trx?.raw === "function",
+    "a Knex instance or a transaction from knex.transaction()",
+  );
   return {
     dialect,
+    kind: trx.isCompleted ? "transaction" : "pool",
     async run(sql, values) {
       const [strings, ...ordered] = template(sql, values);
       try {
-        return rowsOf(dialect, await trx.raw(strings.join("?"), ordered));
+        return await trx.raw(strings.join("?"), ordered).then((raw) => rowsOf(dialect, raw));
       } catch (error) {
         // Knex puts the statement, with its values, before the driver's message.
         if (error instanceof Error) error.message = error.message.split(" - ").at(-1)!;
         throw error;
       }
     },
-    isOpen: () => !trx.isCompleted(),
+    isOpen() {
+      if (trx.isCompleted?.()) return false;
+      // The other databases end a transaction after a deadlock, which Knex does not notice.
+      return dialect === "postgres" ? true : undefined;
+    },
     rollback: dialect === "sqlserver" ? () => refuseCommit(trx) : undefined,
+    onRollback(undo) {
+      for (let t: KnexTransaction | undefined = trx; t; t = t.parentTransaction) {
+        t.executionPromise?.catch(undo);
+      }
+    },
   };
 }
 
@@ -105,83 +168,112 @@ async function refuseCommit(trx: KnexTransaction): Promise<void> {
   for (const sql of dialects.sqlserver.abort) await trx.raw(sql, []);
 }
 
-/** Adapts a Kysely transaction. `sql` is the template tag that `kysely` exports. */
+interface KyselyConnection {
+  executeQuery(query: unknown): Promise<{ rows: unknown[] }>;
+}
+
+/** Adapts a Kysely instance or transaction. `sql` is the template tag that `kysely` exports. */
 export function fromKysely<Executor>(
-  trx: { isTransaction: true; withoutPlugins(): Executor },
+  trx: { isTransaction: boolean; withoutPlugins(): Executor },
   dialect: Dialect,
-  sql: Tag<{ execute(executor: NoInfer<Executor>): Promise<{ rows: unknown[] }> }>,
-): Transaction {
-  expect(trx?.isTransaction, "a transaction from db.transaction() or db.startTransaction()");
+  sql: Tag<{
+    execute(executor: NoInfer<Executor>): Promise<{ rows: unknown[] }>;
+    compile(executor: NoInfer<Executor>): unknown;
+  }>,
+): Database {
+  expect(typeof trx?.withoutPlugins === "function", "a Kysely instance or transaction");
   v.check("sql", sql, v.callable);
-  const run = async (text: string, values: SqlValue[]) => {
-    // Plugins that rename columns would mistake MySQL's result sets for rows.
-    const { rows } = await sql(...template(text, values)).execute(trx.withoutPlugins());
-    return dialect === "mysql" ? firstResultSet(rows) : rows;
+  // Plugins that rename columns would mistake MySQL's result sets for rows.
+  const plain = trx.withoutPlugins();
+  const toRows = ({ rows }: { rows: unknown[] }) =>
+    dialect === "mysql" ? firstResultSet(rows) : rows;
+  // Kysely sends one statement at a time, and older versions let COMMIT overtake those that wait.
+  const runAll: Database["runAll"] = (statements) => {
+    const queries = statements.map((statement) => sql(...template(...statement)).compile(plain));
+    const provider = plain as {
+      getExecutor(): {
+        provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T>;
+      };
+    };
+    return provider
+      .getExecutor()
+      .provideConnection((connection) =>
+        allInOrder(queries.map((query) => connection.executeQuery(query).then(toRows))),
+      );
   };
   return {
     dialect,
-    run,
-    // Kysely hides MySQL's status flags, and older versions run statements after the transaction
-    // has ended. Only a transaction keeps a savepoint.
-    async isOpen() {
-      if (dialect !== "mysql") return true;
-      try {
-        await run("SAVEPOINT queuebox_open", []);
-        await run("RELEASE SAVEPOINT queuebox_open", []);
-        return true;
-      } catch (error) {
-        if ((error as { errno?: number }).errno !== 1305) throw error; // ER_SP_DOES_NOT_EXIST
-        return false;
-      }
-    },
+    kind: trx.isTransaction ? "transaction" : "pool",
+    run: async (text, values) => toRows(await sql(...template(text, values)).execute(plain)),
+    // tedious has no queue of requests.
+    runAll: dialect === "sqlserver" ? undefined : runAll,
   };
 }
 
 /**
- * Adapts a Drizzle transaction on node-postgres, postgres.js or mysql2. `sql` is the template tag
- * that `drizzle-orm` exports.
+ * Adapts a Drizzle database or transaction on node-postgres, postgres.js or mysql2. `sql` is the
+ * template tag that `drizzle-orm` exports.
  */
 export function fromDrizzle<Query>(
-  tx: { execute(query: NoInfer<Query>): PromiseLike<unknown>; rollback(): never },
+  tx: { execute(query: NoInfer<Query>): PromiseLike<unknown> },
   dialect: "postgres" | "mysql",
   sql: Tag<Query>,
-): Transaction {
-  expect(typeof tx?.rollback === "function", "the argument of the callback of db.transaction()");
+): Database {
+  expect(
+    typeof tx?.execute === "function",
+    "a Drizzle database or the argument of the callback of db.transaction()",
+  );
   v.check("sql", sql, v.callable);
-  const execute = (text: string, values: SqlValue[]) => tx.execute(sql(...template(text, values)));
+  const client = (tx as { session?: { client?: unknown } }).session?.client;
   return {
     dialect,
-    run: async (text, values) => rowsOf(dialect, await execute(text, values)),
-    isOpen: async () => dialect !== "mysql" || inMysqlTransaction(await execute("DO 0", [])),
+    kind: "rollback" in tx ? "transaction" : "pool",
+    run: async (text, values) =>
+      tx.execute(sql(...template(text, values))).then((response) => rowsOf(dialect, response)),
+    isOpen: () => inPgTransaction(client),
+    onRollback: (undo) => watchPgTransaction(client, undo),
   };
 }
 
-interface QueryRunner {
+interface Queryable {
   query(sql: string, values: SqlValue[]): Promise<unknown>;
+}
+
+interface QueryRunner extends Queryable {
   readonly isTransactionActive: boolean;
   startTransaction(): Promise<void>;
   rollbackTransaction(): Promise<void>;
 }
 
-/** Adapts the EntityManager of a TypeORM transaction, or a QueryRunner that has started one. */
+/** Adapts a DataSource, an EntityManager or a QueryRunner of TypeORM. */
 export function fromTypeOrm(
-  source: QueryRunner | { readonly queryRunner?: QueryRunner },
+  source: QueryRunner | (Queryable & { readonly queryRunner?: QueryRunner }),
   dialect: Dialect,
-): Transaction {
-  const runner = source && ("isTransactionActive" in source ? source : source.queryRunner);
-  expect(runner, "the EntityManager of dataSource.transaction() or a QueryRunner");
+): Database {
+  expect(typeof source?.query === "function", "a DataSource, an EntityManager or a QueryRunner");
+  const runner = "isTransactionActive" in source ? source : source.queryRunner;
+  const run = async (sql: string, values: SqlValue[]) => {
+    // TypeORM numbers SQL Server's parameters from 0.
+    const text = sql.replace(/@p(\d+)/g, (_, n: string) => `@${Number(n) - 1}`);
+    const result = await (runner ?? source).query(text, values);
+    return dialect === "mysql" ? firstResultSet(result) : ((result ?? []) as unknown[]);
+  };
+  if (!runner) return { dialect, kind: "pool", run };
+
+  // TypeORM's hooks run before a statement is queued, so a ROLLBACK could overtake it after the
+  // connection's status has been read. In a transaction, PostgreSQL's statements bypass them.
+  const direct = () => {
+    const { databaseConnection } = runner as { databaseConnection?: PgClient };
+    const usable = dialect === "postgres" && runner.isTransactionActive && databaseConnection;
+    return usable ? fromPg(databaseConnection) : undefined;
+  };
   return {
     dialect,
-    async run(sql, values) {
-      // TypeORM numbers SQL Server's parameters from 0.
-      const text = sql.replace(/@p(\d+)/g, (_, n: string) => `@${Number(n) - 1}`);
-      const result = await runner.query(text, values);
-      return dialect === "mysql" ? firstResultSet(result) : ((result ?? []) as unknown[]);
-    },
+    kind: runner.isTransactionActive ? "transaction" : "connection",
+    run: (sql, values) => direct()?.run(sql, values) ?? run(sql, values),
     // The flag stays set while a rollback is in progress.
-    isOpen: async () =>
-      runner.isTransactionActive &&
-      (dialect !== "mysql" || inMysqlTransaction([await runner.query("DO 0", [])])),
+    isOpen: () => runner.isTransactionActive && direct()?.isOpen?.(),
+    onRollback: (undo) => direct()?.onRollback?.(undo),
     rollback: () =>
       dialect === "sqlserver" ? endMssqlTransaction(runner) : restartReadOnly(runner, dialect),
   };
@@ -222,8 +314,8 @@ async function restartReadOnly(runner: QueryRunner, dialect: Dialect): Promise<v
   for (; depth > 1; depth--) await runner.startTransaction();
 }
 
-function expect(condition: unknown, expected: string): asserts condition {
-  if (!condition) throw v.invalid("db", `must be ${expected}; a pool cannot hold a transaction`);
+function expect(condition: unknown, expected: string): void {
+  if (!condition) throw v.invalid("db", `must be ${expected}`);
 }
 
 type Tag<Result> = (strings: TemplateStringsArray, ...values: SqlValue[]) => Result;
@@ -247,11 +339,4 @@ function rowsOf(dialect: Dialect, response: unknown): unknown[] {
 /** A MySQL procedure returns a status, or a list of its result sets and a status. */
 function firstResultSet(results: unknown): unknown[] {
   return Array.isArray(results) && Array.isArray(results[0]) ? results[0] : [];
-}
-
-/** Reads the status flags of MySQL's protocol. Without autocommit, no BEGIN is needed. */
-function inMysqlTransaction(response: unknown): boolean {
-  const [inTransaction, autocommit] = [1, 2];
-  const [{ serverStatus }] = response as [{ serverStatus: number }];
-  return (serverStatus & inTransaction) !== 0 || (serverStatus & autocommit) === 0;
 }

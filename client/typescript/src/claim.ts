@@ -68,7 +68,7 @@ export async function claim<Data, Result>(
     await Promise.all(uncertain.map((handle) => handle.confirm()));
   }
   const held = handles.filter((handle) => handle.held);
-  for (const handle of held) handle.post({ type: "started" });
+  for (const handle of held) handle.post({ type: "started", timeoutMs: Infinity });
   return held.map((handle) => claims.get(handle)!);
 }
 
@@ -78,7 +78,7 @@ function toClaim<Data>(handle: Handle, data: Data, state: JobState): Claim<Data>
     return options.delayMs;
   };
   const methods: Omit<Claim, keyof Job> = {
-    complete: async (result) => handle.settle(await state.completion(result)),
+    complete: async (result) => handle.settle(await state.completion(result, "throw")),
     retry: async (error, options) =>
       handle.settle({ type: "retry", error: errorReport(error), delayMs: delay(options) }),
     deadLetter: async (code, error = code) => handle.settle(deadLetter(code, errorReport(error))),

@@ -2,11 +2,12 @@ import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { resolveConfig, type ClientOptions } from "./config.js";
 import { Connection } from "./connection.js";
+import { BackgroundDeclarations } from "./declare.js";
 import { QueueBoxError } from "./errors.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
 import { LeaseThread } from "./lease-thread.js";
 import { logTo, type Log } from "./logger.js";
-import { generateKey, toRequest, type Outgoing } from "./message.js";
+import { generateKey, toRequest, type Outgoing, type Recorder } from "./message.js";
 import { Queue, type QueueOptions } from "./queue.js";
 import { noTracer, type Tracer } from "./tracer.js";
 import * as v from "./validate.js";
@@ -26,8 +27,10 @@ export class Client {
   readonly log: Log;
   /** @internal */
   readonly sqlSchema: string | undefined;
-  /** @internal True for a TestClient. */
-  readonly offline: boolean = false;
+  /** @internal */
+  readonly declarations: BackgroundDeclarations;
+  /** @internal Set by recordEnqueues. */
+  recorder: Recorder | undefined;
   /** The server addresses, with ports and separated by commas. */
   readonly address: string;
   /** The time limit of a request, including retries. */
@@ -66,6 +69,7 @@ export class Client {
       typeof options.token === "function" ? options.token : () => "",
     );
     this.thread = new LeaseThread(this, this.connection, config);
+    this.declarations = new BackgroundDeclarations(this);
   }
 
   /**
@@ -81,9 +85,11 @@ export class Client {
 
   /**
    * Closes the connections and stops the lease thread. Stop workers first: requests in progress
-   * fail, and unsettled messages are redelivered only after their leases expire.
+   * fail, and unsettled messages are redelivered only after their leases expire. It waits up to 2
+   * seconds for a declaration that an enqueue has started.
    */
   async close(): Promise<void> {
+    for (const declaring of this.declarations.close()) await declaring;
     this.connection.close();
     await this.thread.close();
   }
@@ -94,6 +100,9 @@ export class Client {
     batch: boolean,
     signal?: AbortSignal,
   ): Promise<{ messageId: string; duplicate: boolean }[]> {
+    const { recorder } = this;
+    if (recorder) return messages.map((m) => ({ messageId: recorder(m).id, duplicate: false }));
+    for (const message of messages) message.declare();
     const requests = messages.map((message) => toRequest(message, this.tracer));
     if (this.#generateKeys)
       for (const request of requests) request.idempotencyKey ||= generateKey("auto");

@@ -27,7 +27,7 @@ export const json: Codec<unknown> = {
       const parent = paths.get(this);
       const path = !parent ? "$" : Array.isArray(this) ? `${parent}[${key}]` : `${parent}.${key}`;
       if (Array.isArray(value) || isKind(value, "Object")) paths.set(value, path);
-      else if (value === undefined ? !parent || Array.isArray(this) : !isScalar(value, original)) {
+      else if (value === undefined ? !parent : !isScalar(value, original)) {
         const kind = Object.prototype.toString.call(original).slice(8, -1);
         const what =
           typeof value !== "number" ? kind : isFinite(value) ? "integer beyond 2^53" : value;

@@ -1,15 +1,17 @@
+import type { AsyncResource } from "node:async_hooks";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
 import type { Client } from "./client.js";
-import { declareQueue } from "./declare.js";
+import { declareQueue, type QueueSettings } from "./declare.js";
 import { errorReport, errorText, type Status } from "./errors.js";
 import type { Handle } from "./handle.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
-import { taskAttribute } from "./message.js";
+import { anyTask, taskAttribute } from "./message.js";
 import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
-/** These options apply to the whole queue. Its tasks must not give them different values. */
+/** `concurrency` and `leaseMs` apply to the whole queue, so its tasks must not disagree on them. */
 export interface HandlerOptions {
   /** The maximum number of this queue's messages that are handled at once. The default is 1. */
   concurrency?: number;
@@ -19,9 +21,9 @@ export interface HandlerOptions {
    */
   leaseMs?: number;
   /**
-   * The time limit of one attempt. The default is 30 minutes, and Infinity is allowed. At the limit,
-   * the worker aborts `job.signal` and retries the message. The handler occupies its slot until it
-   * returns, and its outcome is discarded.
+   * The time limit of one attempt of this handler. The default is 30 minutes, and Infinity is
+   * allowed. At the limit, the worker aborts `job.signal` and retries the message. The handler
+   * occupies its slot until it returns, and its outcome is discarded.
    */
   timeoutMs?: number;
 }
@@ -29,6 +31,7 @@ export interface HandlerOptions {
 interface Route {
   task: Task<unknown, unknown, never>;
   handler: Handler;
+  timeoutMs: number;
 }
 
 /** The messages whose handlers are running. All workers share the set, as K8 requires. */
@@ -43,7 +46,10 @@ export class Consumer {
   readonly #settling = new Set<Handle>();
   /** The handlers by task name. The queue's own handler has none. */
   readonly #routes = new Map<string | undefined, Route>();
+  /** The claims whose handlers still run one stop timeout after their cancellation. */
+  readonly #stuck = new Set<Handle>();
   readonly #options: HandlerOptions = {};
+  #settings: QueueSettings | undefined;
   #onFree = () => {};
   /** The number of handlers that are running. */
   running = 0;
@@ -56,10 +62,22 @@ export class Consumer {
     readonly client: Client,
     readonly queue: string,
     readonly middleware: readonly Middleware[],
+    readonly stopTimeoutMs: number,
   ) {}
 
   get concurrency(): number {
     return this.#options.concurrency ?? 1;
+  }
+
+  /** Names the stuck handlers if they occupy every slot. */
+  get blockage(): string | undefined {
+    if (this.#stuck.size < this.concurrency) return undefined;
+    const ids = [...this.#stuck].map(({ info }) => info.id).join(", ");
+    return (
+      `every slot of queue "${this.queue}" is stuck: the handlers of messages ${ids} still run ` +
+      `${this.stopTimeoutMs} ms after their cancellation; restart the process, and pass ` +
+      "job.signal to slow calls"
+    );
   }
 
   add(task: Route["task"], options: HandlerOptions, handler: Handler): void {
@@ -67,12 +85,17 @@ export class Consumer {
       const which = task.taskName ? ` for task "${task.taskName}"` : "";
       throw v.invalid("queue", `"${this.queue}" already has a handler${which}`);
     }
-    for (const name of ["concurrency", "leaseMs", "timeoutMs"] as const) {
+    for (const name of ["concurrency", "leaseMs"] as const) {
       const shared = (this.#options[name] ??= options[name]);
       if (shared === (options[name] ?? shared)) continue;
       throw v.invalid(name, `is already ${shared} for all tasks of queue "${this.queue}"`);
     }
-    this.#routes.set(task.taskName, { task, handler });
+    this.#settings ??= task.settings;
+    if (task.settings && !isDeepStrictEqual(task.settings, this.#settings)) {
+      throw v.invalid("settings", `differ from those of another task of queue "${this.queue}"`);
+    }
+    const { timeoutMs = 30 * 60_000 } = options;
+    this.#routes.set(task.taskName, { task, handler, timeoutMs });
   }
 
   /** Declares the queue if it has settings, and retries while the server is unavailable. */
@@ -82,14 +105,16 @@ export class Consumer {
       this.client.log("warn", `declaring queue "${this.queue}" failed; retrying`, problem.message);
     };
     const options = { timeoutMs: Infinity, signal, onRetry };
-    for (const settings of new Set([...this.#routes.values()].map(({ task }) => task.settings))) {
-      if (settings) await declareQueue(this.client, this.queue, settings, options);
-    }
+    if (this.#settings) await declareQueue(this.client, this.queue, this.#settings, options);
   }
 
-  /** Claims until the signal is aborted. It rejects after a permanent error. */
-  async claim(signal: AbortSignal): Promise<void> {
-    const { leaseMs = 0, timeoutMs = 30 * 60_000 } = this.#options;
+  /**
+   * Claims until the signal is aborted. Each job starts from the async context `origin`. It rejects
+   * after a permanent error.
+   */
+  async claim(signal: AbortSignal, origin: AsyncResource): Promise<void> {
+    const { leaseMs = 0 } = this.#options;
+    const timeoutMs = Math.min(...[...this.#routes.values()].map((route) => route.timeoutMs));
     const params = { queue: this.queue, leaseMs, waitMs: Infinity, timeoutMs };
     const onHealth = (problem?: Status) => {
       this.problem = problem;
@@ -103,7 +128,10 @@ export class Consumer {
       const request = { ...params, maxMessages, probe: !this.answered };
       const handles = await this.client.thread.claim(request, signal, onHealth);
       for (const handle of handles) this.handles.add(handle);
-      this.client.thread.startEach(handles, (handle) => void this.#occupySlot(handle, signal));
+      this.client.thread.startEach(
+        handles,
+        (handle) => void this.#occupySlot(handle, signal, origin),
+      );
     }
   }
 
@@ -122,22 +150,24 @@ export class Consumer {
     return new Promise((resolve) => (this.#onFree = resolve));
   }
 
-  async #occupySlot(handle: Handle, stopping: AbortSignal): Promise<void> {
+  async #occupySlot(handle: Handle, stopping: AbortSignal, origin: AsyncResource): Promise<void> {
     const key = `${handle.info.id} ${handle.info.queue}`;
-    const name = handle.info.attributes[taskAttribute];
-    const route = this.#routes.get(name) ?? this.#routes.get(undefined);
+    const name = handle.info.attributes[taskAttribute] || undefined;
+    const route = this.#routes.get(name) ?? (name ? this.#routes.get(anyTask) : undefined);
     if (!(await handle.ready()) || stopping.aborted) {
       await handle.finish({ type: "release" });
     } else if (!route) {
       // During a deployment, another worker may know the task.
       const which = name === undefined ? "messages without a task" : `task ${JSON.stringify(name)}`;
       this.client.log("warn", `queue "${this.queue}" has no handler for ${which}`, "releasing");
-      await handle.finish({ type: "release", delayMs: 5000 * (1 + Math.random()) });
+      await handle.finish({ type: "release", unhandledError: `no handler for ${which}` });
     } else if (running.has(key)) {
       await handle.finish({ type: "release", delayMs: redeliveryDelayMs });
     } else {
       try {
-        await this.client.tracer.process(handle.info, () => this.#process(handle, key, route));
+        await origin.runInAsyncScope(() =>
+          this.client.tracer.process(handle.info, () => this.#process(handle, key, route)),
+        );
       } catch (error) {
         // The claim has already ended, unless the tracer itself failed.
         await handle.finish({ type: "retry", error: errorText(error) });
@@ -149,9 +179,14 @@ export class Consumer {
   }
 
   /** Runs the handler and ends the claim. It then rethrows the handler's error for the tracer. */
-  async #process(handle: Handle, key: string, { task, handler }: Route): Promise<void> {
+  async #process(handle: Handle, key: string, { task, handler, timeoutMs }: Route): Promise<void> {
     const state = new JobState(task.results, handle, handle);
-    handle.post({ type: "started" });
+    handle.post({ type: "started", timeoutMs });
+    let stuckTimer: NodeJS.Timeout | undefined;
+    handle.onCancel = () => {
+      stuckTimer = setTimeout(() => this.#markStuck(handle), this.stopTimeoutMs).unref();
+    };
+    if (handle.cause) handle.onCancel();
     running.add(key);
     this.running++;
     const { kind, action, thrown } = await execute(
@@ -161,6 +196,9 @@ export class Consumer {
       handle,
       state,
     );
+    handle.onCancel = undefined;
+    clearTimeout(stuckTimer);
+    this.#stuck.delete(handle);
     this.running--;
     running.delete(key);
     this.#settling.add(handle);
@@ -170,10 +208,16 @@ export class Consumer {
       // The decoder's text is not logged, because it can quote the payload.
       handle.warn("the payload cannot be decoded; dead-lettering the message");
     } else if (kind === "failed" && !handle.cause) {
-      handle.warn(`the handler failed: ${errorReport(thrown)}`);
+      handle.warn(`the handler failed: ${errorReport(thrown)}`, "error");
     }
     const interrupted = kind === "failed" && handle.cause === "shutdown";
     await handle.finish(interrupted ? { type: "release" } : action);
     if (kind !== "returned" && action.type !== "release") throw thrown;
+  }
+
+  #markStuck(handle: Handle): void {
+    this.#stuck.add(handle);
+    const { blockage } = this;
+    if (blockage) this.client.log("error", blockage);
   }
 }

@@ -5,23 +5,40 @@ export type Dialect = "postgres" | "mysql" | "sqlserver";
 
 export type SqlValue = string | number | Buffer | null;
 
-/** An open transaction. Use an adapter such as `fromPg`, or implement this for another library. */
-export interface Transaction {
+export type Statement = [sql: string, values: SqlValue[]];
+
+export type Rows = readonly unknown[];
+
+/**
+ * A transaction, connection or pool. Use an adapter such as `fromPg`, or implement this for another
+ * library.
+ */
+export interface Database {
   readonly dialect: Dialect;
+  /** What `run` uses. The default is `connection`, which may or may not be in a transaction. */
+  readonly kind?: "transaction" | "connection" | "pool";
   /**
-   * Runs a statement in the transaction and returns the rows of its first result set, if any. The
-   * placeholders are `$1` on PostgreSQL, `?` on MySQL and `@p1` on SQL Server. An error or one of
-   * its causes must carry the database's code: the SQLSTATE in `code` on PostgreSQL, `errno` on
+   * Queues a statement before it returns, and resolves to the rows of its first result set, if any.
+   * The placeholders are `$1` on PostgreSQL, `?` on MySQL and `@p1` on SQL Server. An error or one
+   * of its causes must carry the database's code: the SQLSTATE in `code` on PostgreSQL, `errno` on
    * MySQL and `number` on SQL Server.
    */
-  run(sql: string, values: SqlValue[]): Promise<readonly unknown[]>;
-  /** Reports whether the transaction is open. PostgreSQL does not need it. */
-  isOpen?(): boolean | Promise<boolean>;
+  run(sql: string, values: SqlValue[]): Promise<Rows>;
+  /**
+   * Runs statements with no COMMIT between them, and resolves to the rows of each. It is needed only
+   * if consecutive calls of `run` do not ensure that.
+   */
+  runAll?(statements: Statement[]): Promise<Rows[]>;
+  /**
+   * Returns true if a statement that is queued now runs in the transaction or not at all, and false
+   * if there is no transaction. If the answer is undefined, the database checks.
+   */
+  isOpen?(): boolean | undefined;
   /** Replaces the statements that keep the transaction from committing after a failure. */
   rollback?(): Promise<unknown>;
+  /** Calls `undo` if what is written now is rolled back. Only `recordEnqueues` uses it. */
+  onRollback?(undo: () => void): void;
 }
-
-type Statement = [sql: string, values: SqlValue[]];
 
 /** The optional arguments of enqueue, by their SQL names. */
 export interface Options {
@@ -48,10 +65,23 @@ export interface Options {
 
 type Claim = [queue: string, messageId: string, claimToken: string];
 
+/** The arguments of one enqueue. */
+export interface Row {
+  queue: string;
+  payload: Buffer;
+  options: Options;
+}
+
+/** Where the routines are, and whether the statements must check that a transaction is open. */
+export interface Target {
+  schema: string | undefined;
+  guarded: boolean;
+}
+
+/** Each method returns statements that are queued together, so that none depends on a response. */
 interface Statements {
-  enqueue(schema: string | undefined, queue: string, payload: Buffer, options: Options): Statement;
-  /** For a lost claim, the statement returns no row or raises the error `claimLost`. */
-  complete(schema: string | undefined, claim: Claim, result: Buffer | null): Statement;
+  enqueue(target: Target, row: Row): Statement[];
+  complete(target: Target, claim: Claim, result: Buffer | null, followUps: Row[]): Statement[];
   /**
    * Undoes the whole transaction, including the writes before any savepoint. It leaves another
    * open, or the caller's next statements would commit one by one and its rollback could fail.
@@ -62,88 +92,148 @@ interface Statements {
   errors: { property: string } & Record<ErrorKind, string | number>;
 }
 
-export type ErrorKind = "claimLost" | "invalid" | "missing";
+export type ErrorKind = "claimLost" | "invalid" | "missing" | "noTransaction";
 
 export const dialects: Record<Dialect, Statements> = {
-  // JSON is bound as text, and times as numbers, because libraries convert those types
-  // differently. The caller appends a WHERE clause to both statements.
+  // For a lost claim, the completion raises `claimLost`. A failed guard returns no row.
   postgres: {
-    enqueue: (schema = "queuebox", queue, payload, options) => [
-      `SELECT "${schema}".enqueue(queue => $1::text, payload => $2::bytea,
-        content_type => $3::text, attributes => $4::text::jsonb, metadata => $5::text::jsonb,
-        idempotency_key => $6::text, ordering_key => $7::text, priority => $8::bigint,
-        delay_ms => $9::bigint,
-        available_time => timestamptz 'epoch' + $10::bigint * interval '1 millisecond',
-        max_attempts => $11::bigint,
-        expire_time => timestamptz 'epoch' + $12::bigint * interval '1 millisecond',
-        group_key => $13::text, options => $14::text::jsonb)`,
-      [queue, payload, ...positional(options), postgresOptions(options)],
-    ],
-    complete: (schema = "queuebox", claim, result) => [
-      `SELECT outcome FROM "${schema}".complete($1::text, $2::text, $3::text, $4::bytea)`,
-      [...claim, result],
-    ],
+    enqueue(target, row) {
+      const values: SqlValue[] = [];
+      const call = postgresEnqueue(target, row, values);
+      return postgresGuard(target, `SELECT ${call}`, values);
+    },
+    complete(target, claim, result, followUps) {
+      const values: SqlValue[] = [...claim, result];
+      const calls = followUps.map((row, i) => `${postgresEnqueue(target, row, values)} AS f${i}`);
+      const sql = `SELECT ${["outcome", ...calls].join(", ")}
+        FROM "${target.schema ?? "queuebox"}".complete($1::text, $2::text, $3::text, $4::bytea)`;
+      return postgresGuard(target, sql, values);
+    },
     abort: ["ROLLBACK AND CHAIN", "SELECT 'completeInTransaction failed'::integer"],
-    errors: { property: "code", claimLost: "QB001", invalid: "22023", missing: "3F000" },
+    errors: {
+      property: "code",
+      claimLost: "QB001",
+      invalid: "22023",
+      missing: "3F000",
+      noTransaction: "25P01",
+    },
   },
 
+  // On MySQL and SQL Server, the first statement of a completion returns no row for a lost claim.
+  // Its follow-ups are always guarded, because its failure can end the transaction.
   mysql: {
-    enqueue: (database, queue, payload, options) => [
-      `CALL ${qualifier(database)}queuebox_enqueue(?, ?, ?, @queuebox_reference)`,
+    enqueue: (target, row) => [mysqlEnqueue(target, row)],
+    complete: ({ schema }, claim, result, followUps) => [
       [
-        queue,
-        payload,
-        JSON.stringify({
-          ...options,
-          available_time: options.available_time?.getTime(),
-          expire_time: options.expire_time?.getTime(),
-        }),
+        `CALL ${qualifier(schema)}queuebox_settle(?, 'complete_in_transaction', ?, ?, NULL, NULL, NULL, ?)`,
+        [...claim, result],
       ],
-    ],
-    complete: (database, claim, result) => [
-      `CALL ${qualifier(database)}queuebox_settle(?, 'complete', ?, ?, NULL, NULL, NULL, ?)`,
-      [...claim, result],
+      ...followUps.map((row) => mysqlEnqueue({ schema, guarded: true }, row)),
     ],
     abort: ["ROLLBACK", "START TRANSACTION READ ONLY"],
-    errors: { property: "errno", claimLost: 31001, invalid: 31002, missing: 1305 },
+    errors: {
+      property: "errno",
+      claimLost: 31001,
+      invalid: 31002,
+      missing: 1305,
+      noTransaction: 31003,
+    },
   },
 
   // Drivers bind null as nvarchar, which SQL Server does not convert to varbinary implicitly. An
   // empty payload is bound as null too, because tedious would describe it as varbinary of length 0.
   sqlserver: {
-    enqueue: (schema = "queuebox", queue, payload, options) => [
-      `DECLARE @bytes varbinary(max) = COALESCE(CONVERT(varbinary(max), @p2), 0x);
-      EXEC [${schema}].enqueue @queue = @p1, @payload = @bytes, @content_type = @p3,
-        @attributes = @p4, @metadata = @p5, @idempotency_key = @p6, @ordering_key = @p7,
-        @priority = @p8, @delay_ms = @p9, @available_time = @p10, @max_attempts = @p11,
-        @expire_time = @p12, @group_key = @p13, @batch_key = @p14, @batch_queue = @p15,
-        @after_batch = @p16, @require_success = @p17, @replace_pending = @p18,
-        @max_delay_ms = @p19, @group_inherited = @p20, @batch_inherited = @p21`,
+    enqueue: (target, row) => [sqlServerEnqueue(target, row)],
+    complete: ({ schema }, claim, result, followUps) => [
       [
-        queue,
-        payload.length > 0 ? payload : null,
-        ...positional(options),
-        options.batch_key ?? null,
-        options.batch_queue ?? null,
-        options.after_batch ?? null,
-        options.require_success ? 1 : 0,
-        options.replace_pending ? 1 : 0,
-        options.max_delay_ms ?? null,
-        options.group_inherited ? 1 : 0,
-        options.batch_inherited ? 1 : 0,
+        `${sqlServerGuard}
+        DECLARE @bytes varbinary(max) = CONVERT(varbinary(max), @p4);
+        EXEC [${schema ?? "queuebox"}].settle @queue = @p1, @action = N'complete',
+          @message_id = @p2, @claim_token = @p3, @result = @bytes`,
+        [...claim, result],
       ],
-    ],
-    complete: (schema = "queuebox", claim, result) => [
-      `DECLARE @bytes varbinary(max) = CONVERT(varbinary(max), @p4);
-      EXEC [${schema}].settle @queue = @p1, @action = N'complete', @message_id = @p2,
-        @claim_token = @p3, @result = @bytes`,
-      [...claim, result],
+      ...followUps.map((row) => sqlServerEnqueue({ schema, guarded: true }, row)),
     ],
     // One batch keeps the transaction count unchanged, which sp_executesql requires.
     abort: ["IF @@TRANCOUNT > 0 ROLLBACK TRANSACTION; BEGIN TRANSACTION"],
-    errors: { property: "number", claimLost: 51001, invalid: 51002, missing: 2812 },
+    errors: {
+      property: "number",
+      claimLost: 51001,
+      invalid: 51002,
+      missing: 2812,
+      noTransaction: 51003,
+    },
   },
 };
+
+/**
+ * Returns a call of enqueue, and appends its arguments to `values`. JSON is bound as text, and times
+ * as numbers, because libraries convert those types differently.
+ */
+function postgresEnqueue({ schema = "queuebox" }: Target, row: Row, values: SqlValue[]): string {
+  const offset = values.length;
+  const p = (n: number) => `$${offset + n}`;
+  values.push(row.queue, row.payload, ...positional(row.options), postgresOptions(row.options));
+  return `"${schema}".enqueue(queue => ${p(1)}::text, payload => ${p(2)}::bytea,
+    content_type => ${p(3)}::text, attributes => ${p(4)}::text::jsonb,
+    metadata => ${p(5)}::text::jsonb, idempotency_key => ${p(6)}::text,
+    ordering_key => ${p(7)}::text, priority => ${p(8)}::bigint, delay_ms => ${p(9)}::bigint,
+    available_time => timestamptz 'epoch' + ${p(10)}::bigint * interval '1 millisecond',
+    max_attempts => ${p(11)}::bigint,
+    expire_time => timestamptz 'epoch' + ${p(12)}::bigint * interval '1 millisecond',
+    group_key => ${p(13)}::text, options => ${p(14)}::text::jsonb)`;
+}
+
+/** No statement can tell that it is in a transaction, but a local setting lasts only in one. */
+function postgresGuard({ guarded }: Target, sql: string, values: SqlValue[]): Statement[] {
+  if (!guarded) return [[sql, values]];
+  return [
+    ["SELECT pg_catalog.set_config('queuebox.in_transaction', 'on', true)", []],
+    [`${sql} WHERE pg_catalog.current_setting('queuebox.in_transaction', true) = 'on'`, values],
+  ];
+}
+
+function mysqlEnqueue({ schema, guarded }: Target, { queue, payload, options }: Row): Statement {
+  const text = JSON.stringify({
+    ...options,
+    available_time: options.available_time?.getTime(),
+    expire_time: options.expire_time?.getTime(),
+    require_transaction: guarded || undefined,
+  });
+  return [
+    `CALL ${qualifier(schema)}queuebox_enqueue(?, ?, ?, @queuebox_reference)`,
+    [queue, payload, text],
+  ];
+}
+
+const sqlServerGuard = "IF @@TRANCOUNT = 0 THROW 51003, N'queuebox: no_transaction', 1;";
+
+function sqlServerEnqueue({ schema = "queuebox", guarded }: Target, row: Row): Statement {
+  const { queue, payload, options } = row;
+  return [
+    `${guarded ? sqlServerGuard : ""}
+    DECLARE @bytes varbinary(max) = COALESCE(CONVERT(varbinary(max), @p2), 0x);
+    EXEC [${schema}].enqueue @queue = @p1, @payload = @bytes, @content_type = @p3,
+      @attributes = @p4, @metadata = @p5, @idempotency_key = @p6, @ordering_key = @p7,
+      @priority = @p8, @delay_ms = @p9, @available_time = @p10, @max_attempts = @p11,
+      @expire_time = @p12, @group_key = @p13, @batch_key = @p14, @batch_queue = @p15,
+      @after_batch = @p16, @require_success = @p17, @replace_pending = @p18,
+      @max_delay_ms = @p19, @group_inherited = @p20, @batch_inherited = @p21`,
+    [
+      queue,
+      payload.length > 0 ? payload : null,
+      ...positional(options),
+      options.batch_key ?? null,
+      options.batch_queue ?? null,
+      options.after_batch ?? null,
+      options.require_success ? 1 : 0,
+      options.replace_pending ? 1 : 0,
+      options.max_delay_ms ?? null,
+      options.group_inherited ? 1 : 0,
+      options.batch_inherited ? 1 : 0,
+    ],
+  ];
+}
 
 function positional(options: Options): SqlValue[] {
   return [

@@ -1,4 +1,3 @@
-import { isDeepStrictEqual } from "node:util";
 import type { StandardSchemaV1 } from "@standard-schema/spec";
 import type { Codec } from "./codec.js";
 import { errorText } from "./errors.js";
@@ -24,53 +23,52 @@ export class Encoding<T> {
   async decode(field: string, data: Uint8Array): Promise<T> {
     let result: StandardSchemaV1.Result<T>;
     try {
-      const value = this.codec.decode(data);
-      if (!this.schema) return value as T;
-      result = await this.schema["~standard"].validate(value);
-      if (result.issues || !isDeepStrictEqual(result.value, value))
-        await checkSpelling(this.schema, value);
+      result = await this.#parse(data);
     } catch (error) {
-      throw invalid(field, `cannot be decoded: ${errorText(error)}`);
+      throw undecodable(field, error);
     }
-    if (!result.issues) return result.value;
-    throw invalid(field, `does not match the schema: ${result.issues.map(describe).join("; ")}`);
+    return valueOf(field, result);
   }
 
   /** Validates encoded data, because the receiver sees a value only after a round trip. */
   async validate(field: string, data: Uint8Array): Promise<void> {
     if (this.schema) await this.decode(field, data);
   }
+
+  /** Validates without waiting, because a transaction could end in the meantime. */
+  validateNow(field: string, data: Uint8Array): void {
+    if (!this.schema) return;
+    let result;
+    try {
+      result = this.#parse(data);
+    } catch (error) {
+      throw undecodable(field, error);
+    }
+    if (!("then" in result)) return void valueOf(field, result);
+    result.catch(() => {});
+    throw invalid(
+      field,
+      "has an asynchronous schema, which a database call cannot wait for; " +
+        "validate the value first, and use a queue object without the schema",
+    );
+  }
+
+  #parse(data: Uint8Array): StandardSchemaV1.Result<T> | Promise<StandardSchemaV1.Result<T>> {
+    const value = this.codec.decode(data);
+    return this.schema ? this.schema["~standard"].validate(value) : { value: value as T };
+  }
+}
+
+function undecodable(field: string, error: unknown): Error {
+  return invalid(field, `cannot be decoded: ${errorText(error)}`);
+}
+
+function valueOf<T>(field: string, result: StandardSchemaV1.Result<T>): T {
+  if (!result.issues) return result.value;
+  throw invalid(field, `does not match the schema: ${result.issues.map(describe).join("; ")}`);
 }
 
 function describe({ path, message }: StandardSchemaV1.Issue): string {
   const keys = path?.map((segment) => String(typeof segment === "object" ? segment.key : segment));
   return keys?.length ? `${keys.join(".")}: ${message}` : message;
-}
-
-/**
- * Throws if the schema ignores a key that is another spelling of an absent field. A Standard Schema
- * does not list its fields, so this function validates again and observes which keys it reads.
- */
-async function checkSpelling(schema: StandardSchemaV1, root: unknown): Promise<void> {
-  const reads = new Map<object, Set<string>>();
-  const observe = (value: unknown): unknown => {
-    if (Array.isArray(value)) return value.map(observe);
-    if (!value || Object.getPrototypeOf(value) !== Object.prototype) return value;
-    const read = new Set<string>();
-    reads.set(value, read);
-    const copy = Object.fromEntries(Object.entries(value).map(([k, item]) => [k, observe(item)]));
-    return new Proxy(copy, {
-      has: (_, key) => read.add(String(key)) && key in copy,
-      get: (_, key) => read.add(String(key)) && copy[key as string],
-    });
-  };
-  await schema["~standard"].validate(observe(root));
-  const fold = (key: string) => key.replace(/[_-]/g, "").toLowerCase();
-  for (const [object, read] of reads) {
-    const absent = new Map(
-      [...read].filter((key) => !(key in object)).map((key) => [fold(key), key]),
-    );
-    const key = Object.keys(object).find((key) => !read.has(key) && absent.has(fold(key)));
-    if (key) throw new Error(`the key "${key}" must be spelled "${absent.get(fold(key))}"`);
-  }
 }

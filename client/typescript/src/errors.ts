@@ -74,9 +74,30 @@ export class MessageFailedError extends QueueBoxError {
     /** The id of the message that cancelled this one with `replacePending`, if any. */
     readonly replacedBy = "",
   ) {
-    const parts = [`message ${id} is ${state.toLowerCase()}`, deadReason, reasonCode, lastError];
+    const parts = [
+      id ? `message ${id} is ${state.toLowerCase()}` : "the server did not store the message",
+      deadReason,
+      reasonCode,
+      lastError,
+    ];
     if (replacedBy) parts.push(`replaced by message ${replacedBy}`);
     super({ code: "ABORTED", message: parts.filter(Boolean).join(": ") });
+  }
+}
+
+/** The awaited message was completed, but its result was dropped. The code is `FAILED_PRECONDITION`. */
+export class ResultDroppedError extends QueueBoxError {
+  override name = "ResultDroppedError";
+
+  constructor(
+    readonly id: string,
+    /** Why the result could not be stored. */
+    readonly lastError: string,
+  ) {
+    super({
+      code: "FAILED_PRECONDITION",
+      message: `message ${id} completed, but its result was dropped: ${lastError}`,
+    });
   }
 }
 

@@ -34,6 +34,18 @@ const permanent =
 /** A completion whose follow-ups have no room is repeated once a second, this many times (K11). */
 const roomRetries = 30;
 
+/** Selects the settlement that follows one that the server has refused. */
+function replacement(action: Completion | Failure, status: Status): Completion | Failure {
+  const { message: error, reason = "", metadata } = status;
+  if (action.type !== "complete" || !permanent.test(reason)) return { type: "retry", error };
+  const { result, followUps } = action;
+  // If gRPC refuses the whole request as too large, only another try shows which part was.
+  if (result && reason === "PAYLOAD_TOO_LARGE" && !metadata?.field?.includes("follow_ups")) {
+    return { type: "complete", resultError: error, followUps };
+  }
+  return followUps.length > 0 ? deadLetter("invalid_follow_up", error) : { type: "retry", error };
+}
+
 /** The application thread's view of a claim. The lease thread holds the matching Lease. */
 export class Handle {
   readonly info: MessageInfo;
@@ -42,6 +54,8 @@ export class Handle {
   readonly checkpoint: Uint8Array;
   /** The first cause of cancellation. */
   cause: CancellationCause | undefined;
+  /** Called at the first cancellation. */
+  onCancel: (() => void) | undefined;
   readonly key: number;
   readonly #token: string;
   readonly #ended = deferred();
@@ -123,6 +137,7 @@ export class Handle {
   }
 
   cancel(cause: CancellationCause): void {
+    if (!this.cause) this.onCancel?.();
     this.cause ??= cause;
     this.#controller?.abort(new Cancellation(this.cause));
   }
@@ -147,6 +162,7 @@ export class Handle {
     return tracer.settle(action.type, this.info, async () => {
       if (this.#committed) return "COMPLETED";
       this.checkHeld();
+      if (action.type === "complete") for (const followUp of action.followUps) followUp.declare();
       this.post(
         action.type === "complete"
           ? { ...action, followUps: action.followUps.map((message) => toRequest(message, tracer)) }
@@ -163,24 +179,25 @@ export class Handle {
   /** Ends the claim and logs any failure. A rejected settlement is replaced with another. */
   async finish(action: Completion | Failure, fallback = true): Promise<void> {
     try {
-      if (this.held && "reasonCode" in action && action.reasonCode === "invalid_result") {
-        this.warn(
-          "the result or a follow-up cannot be stored; dead-lettering the message",
-          "error",
-        );
-      }
+      if (this.held) this.#reportLoss(action);
       if (this.held) await this.#settleWhenRoom(action);
     } catch (thrown) {
-      const { message: error, reason = "" } = statusOf(thrown);
-      this.warn(`${action.type} failed: ${error}`);
-      const invalid = action.type === "complete" && permanent.test(reason);
-      const next: Failure = invalid
-        ? deadLetter("invalid_result", error)
-        : { type: "retry", error };
-      if (fallback) await this.finish(next, false);
+      const status = statusOf(thrown);
+      this.warn(`${action.type} failed: ${status.message}`);
+      const next = replacement(action, status);
+      if (fallback) await this.finish(next, next.type === "complete");
       else this.post({ type: "abandon" });
     }
     await this.ended;
+  }
+
+  /** The error texts are not logged, because they can quote the values. */
+  #reportLoss(action: Completion | Failure): void {
+    if (action.type === "complete" && action.resultError) {
+      this.warn("the result cannot be stored; completing the message with the reason as its error");
+    } else if (action.type === "dead-letter" && action.reasonCode === "invalid_follow_up") {
+      this.warn("a follow-up cannot be stored; dead-lettering the message", "error");
+    }
   }
 
   /** Repeats a refused completion. The lease is renewed between the tries. */

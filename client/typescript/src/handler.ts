@@ -1,3 +1,4 @@
+import { AsyncResource } from "node:async_hooks";
 import type { Encoding } from "./encoding.js";
 import { errorReport, errorText } from "./errors.js";
 import { ActiveJob, type Job, type JobState } from "./job.js";
@@ -6,7 +7,8 @@ import { deadLetter, requestedBy } from "./outcomes.js";
 
 /**
  * Handles one message. Returning completes it and stores the value, unless that is null or
- * undefined. Throwing retries it. Throw Reject, RetryAfter or Snooze for other outcomes.
+ * undefined. A value that cannot be stored is dropped, with a warning. Throwing retries the message.
+ * Throw Reject, RetryAfter or Snooze for other outcomes.
  */
 export type Handler<Data = unknown, Result = unknown> = (
   job: Job<Data>,
@@ -30,6 +32,9 @@ export async function execute<Data>(
   { info, payload }: { info: MessageInfo; payload: Uint8Array },
   state: JobState,
 ): Promise<Execution> {
+  // On Node.js 20, AsyncLocalStorage.enterWith writes to the current resource. Until the first such
+  // call, promises have none of their own, so after an `await` it would be one that all jobs share.
+  const scope = new AsyncResource("QueueBoxJob");
   let job: Job<Data>;
   try {
     job = ActiveJob.create(info, await payloads.decode("payload", payload), state);
@@ -45,7 +50,8 @@ export async function execute<Data>(
     return await (layer ? runMiddleware(layer, job, () => call(index + 1)) : handler(job));
   };
   try {
-    return { kind: "returned", action: await state.completion(await call(0)) };
+    const value = await scope.runInAsyncScope(call, undefined, 0);
+    return { kind: "returned", action: await state.completion(value, "drop") };
   } catch (thrown) {
     const action = requestedBy(thrown);
     if (action) return { kind: "requested", action, thrown };

@@ -8,6 +8,7 @@ export {
   Cancellation,
   MessageFailedError,
   QueueBoxError,
+  ResultDroppedError,
   type CancellationCause,
   type ErrorCode,
 } from "./errors.js";

@@ -3,7 +3,8 @@ import { checkProgress, Checkpoints, encodeCheckpoint } from "./checkpoint.js";
 import type { Handle } from "./handle.js";
 import type { Completion, Destination, EnqueueOptions, MessageInfo, Outgoing } from "./message.js";
 import type { Encoding } from "./encoding.js";
-import { invalidResult } from "./outcomes.js";
+import { errorText } from "./errors.js";
+import { invalidFollowUp } from "./outcomes.js";
 import * as v from "./validate.js";
 
 /** A message that is being handled. */
@@ -73,21 +74,42 @@ export class JobState {
     this.handle?.beginTransaction();
   }
 
-  /** Encodes the handler's output. It ignores the value after completeInTransaction. */
-  completion(value: unknown): Promise<Completion> {
-    return this.encode(this.transactional ? undefined : value);
+  /**
+   * Encodes the handler's output. It ignores the value after completeInTransaction. A result that
+   * cannot be encoded is an error, unless `onBadResult` is `drop`.
+   */
+  async completion(value: unknown, onBadResult: "drop" | "throw"): Promise<Completion> {
+    const { followUps } = this;
+    try {
+      for (const followUp of followUps) await followUp.validate();
+    } catch (error) {
+      throw invalidFollowUp(error);
+    }
+    try {
+      const result = this.#encodeResult(this.transactional ? undefined : value);
+      if (result) await this.results.validate("result", result);
+      return { type: "complete", result, followUps };
+    } catch (error) {
+      if (onBadResult === "throw") throw error;
+      return { type: "complete", resultError: errorText(error), followUps };
+    }
   }
 
-  async encode(value: unknown): Promise<Completion> {
+  /** Encodes a completion in a transaction, which must not wait. */
+  encodeNow(value: unknown): Completion {
+    const { followUps } = this;
     try {
-      const result =
-        value === undefined || value === null ? undefined : this.results.encode("result", value);
-      if (result) await this.results.validate("result", result);
-      for (const followUp of this.followUps) await followUp.validate();
-      return { type: "complete", result, followUps: this.followUps };
+      for (const followUp of followUps) followUp.validateNow();
     } catch (error) {
-      throw invalidResult(error);
+      throw invalidFollowUp(error);
     }
+    const result = this.#encodeResult(value);
+    if (result) this.results.validateNow("result", result);
+    return { type: "complete", result, followUps };
+  }
+
+  #encodeResult(value: unknown): Uint8Array | undefined {
+    return value === undefined || value === null ? undefined : this.results.encode("result", value);
   }
 }
 
@@ -141,7 +163,7 @@ export class ActiveJob<Data> {
     try {
       followUps.push(queue.prepare(data, options, `followUps[${followUps.length}].`));
     } catch (error) {
-      throw invalidResult(error);
+      throw invalidFollowUp(error);
     }
   };
 }

@@ -10,18 +10,36 @@ import * as v from "./validate.js";
 /** The attribute that names a message's task. */
 export const taskAttribute = "queuebox-task";
 
+/** The task whose handler receives the messages of every task that has no handler of its own. */
+export const anyTask = "*";
+
+/** The reason code of a message that was completed without its result. */
+export const resultDropped = "result_dropped";
+
 export type MessageState = "PENDING" | "PROCESSING" | "COMPLETED" | "DEAD" | "CANCELLED";
 
-/** A snapshot of a message. `deadReason`, `reasonCode` and `lastError` describe a dead one. */
+/** A snapshot of a message. A string that does not apply is empty. */
 export interface MessageStatus<Result> {
+  /** Empty if the message was refused. */
   id: string;
   state: MessageState;
   finished: boolean;
   /** Undefined unless the message was completed with a result. */
   result: Result | undefined;
+  /** Why the message is dead, such as `ATTEMPTS_EXHAUSTED`. */
   deadReason: string;
+  /** The code of a dead letter, or `result_dropped` if the work's result could not be stored. */
   reasonCode: string;
+  /** The latest error, in any state. */
   lastError: string;
+  /** True if the server refused a message from SQL. It is `DEAD`, and `lastError` says why. */
+  refused: boolean;
+  /** The number of attempts so far, including one that is running. */
+  attempt: number;
+  createTime: Date | undefined;
+  /** When the latest attempt began. */
+  claimTime: Date | undefined;
+  finishTime: Date | undefined;
   /** The latest text that a worker reported, or an empty string. */
   progress: string;
   /** The id of the message that cancelled this one with `replacePending`, or an empty string. */
@@ -175,7 +193,14 @@ export interface Outgoing {
   contentType: string;
   /** Rejects if the payload does not match the queue's schema. */
   validate(): Promise<void>;
+  /** Throws instead, and also if the schema is asynchronous. */
+  validateNow(): void;
+  /** Starts declaring the queue's settings in the background, if it has any. */
+  declare(): void;
 }
+
+/** @internal Receives a message in a test, instead of the server. `undo` forgets it. */
+export type Recorder = (message: Outgoing) => { id: string; undo: () => void };
 
 /** A queue or a task that accepts `Input`. */
 export interface Destination<Input> {
@@ -188,7 +213,7 @@ export interface Destination<Input> {
 export type Failure =
   | { type: "retry"; error: string; delayMs?: number }
   | { type: "dead-letter"; error: string; reasonCode: string }
-  | { type: "release"; delayMs?: number };
+  | { type: "release"; delayMs?: number; unhandledError?: string };
 
 /** What a handler saves. An absent field keeps the stored value, and an empty one clears it. */
 export interface Saved {
@@ -200,6 +225,8 @@ export interface Saved {
 export interface Completion {
   type: "complete";
   result?: Uint8Array;
+  /** Why the result was dropped. */
+  resultError?: string;
   followUps: Outgoing[];
 }
 

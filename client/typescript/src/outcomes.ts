@@ -53,9 +53,9 @@ export function deadLetter(code: string, error: string): Failure {
   return { type: "dead-letter", reasonCode: sanitize(String(code), 255), error };
 }
 
-/** Marks an error in a result or follow-up, which another attempt would only repeat. */
-export function invalidResult(error: unknown): unknown {
-  attach(error as Error, deadLetter("invalid_result", errorText(error)));
+/** Marks an error in a follow-up, which another attempt would only repeat. */
+export function invalidFollowUp(error: unknown): unknown {
+  attach(error as Error, deadLetter("invalid_follow_up", errorText(error)));
   return error;
 }
 

@@ -1,4 +1,5 @@
 import type { StandardSchemaV1 } from "@standard-schema/spec";
+import { timestampDate } from "@bufbuild/protobuf/wkt";
 import { backoff, sleep } from "./async.js";
 import {
   BatchCalls,
@@ -13,22 +14,31 @@ import { claim, type Claim, type ClaimOptions } from "./claim.js";
 import { json, type Codec } from "./codec.js";
 import type { Context } from "./config.js";
 import { maxPollMs, type Connection, type RetryOptions } from "./connection.js";
-import { checkSettings, declareQueue, type Declaration, type QueueSettings } from "./declare.js";
+import {
+  checkSettings,
+  declareQueue,
+  type BackgroundDeclarations,
+  type Declaration,
+  type QueueSettings,
+} from "./declare.js";
 import { Encoding } from "./encoding.js";
-import { MessageFailedError, QueueBoxError, type Status } from "./errors.js";
+import { MessageFailedError, QueueBoxError, ResultDroppedError, type Status } from "./errors.js";
 import * as pb from "./gen/queuebox/v1/message_pb.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
 import type { LeaseThread } from "./lease-thread.js";
 import {
+  anyTask,
   checkCombination,
   enqueueRules,
   generateKey,
+  resultDropped,
   taskAttribute,
   toInt64,
   type EnqueueOptions,
   type MessageState,
   type MessageStatus,
   type Outgoing,
+  type Recorder,
 } from "./message.js";
 import {
   scheduleRules,
@@ -43,7 +53,8 @@ import * as v from "./validate.js";
 export interface Backend extends Context {
   readonly connection: Connection;
   readonly thread: LeaseThread;
-  readonly offline: boolean;
+  readonly declarations: BackgroundDeclarations;
+  readonly recorder: Recorder | undefined;
   send(
     messages: Outgoing[],
     batch: boolean,
@@ -61,12 +72,15 @@ export interface TaskOptions<Data, Result, Input = Data> {
    * A worker that receives one dead-letters it with the code `decode_error`.
    */
   schema?: StandardSchemaV1<Input, Data>;
-  /** Validates results. A worker dead-letters an invalid one with the code `invalid_result`. */
+  /** Validates results. A worker completes the message without an invalid one. */
   resultSchema?: StandardSchemaV1<Result>;
 }
 
 export interface QueueOptions<Data, Result, Input = Data> extends TaskOptions<Data, Result, Input> {
-  /** A worker declares these settings before its first claim. See {@link Queue.declare}. */
+  /**
+   * A worker declares these settings before its first claim, and a producer in the background after
+   * its first enqueue. See {@link Queue.declare}.
+   */
   settings?: QueueSettings;
 }
 
@@ -250,8 +264,9 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
 
   /**
    * Waits until a message is completed and returns its result, or undefined if the result is empty.
-   * It rejects with a MessageFailedError if the message is dead or cancelled, and with the code
-   * `DEADLINE_EXCEEDED` if it is still unfinished after `timeoutMs`.
+   * It rejects with a MessageFailedError if the message is dead or cancelled, with a
+   * ResultDroppedError if the result could not be stored, and with the code `DEADLINE_EXCEEDED` if
+   * the message is still unfinished after `timeoutMs`.
    */
   async result(target: Target, options: WaitOptions = {}): Promise<Result> {
     v.checkOptions(options, { ...callRules, timeoutMs: v.milliseconds(0, Infinity) });
@@ -267,6 +282,9 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     for (;;) {
       const call = { timeoutMs: remaining() + responseMarginMs, signal, onRetry };
       const { id, state, result, ...status } = await this.#wait(target, remaining, call);
+      if (state === "COMPLETED" && status.reasonCode === resultDropped) {
+        throw new ResultDroppedError(id, status.lastError);
+      }
       if (state === "COMPLETED") return result as Result;
       if (state === "DEAD" || state === "CANCELLED") {
         const { deadReason, reasonCode, lastError, replacedBy } = status;
@@ -297,17 +315,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     options: RetryOptions,
   ): Promise<MessageStatus<Result>> {
     const { case: field, value } = parseTarget(target);
-    const {
-      messageId,
-      state,
-      finished,
-      result,
-      deadReason,
-      reasonCode,
-      lastError,
-      progress,
-      replacedBy,
-    } = await this.client.connection.call(
+    const response = await this.client.connection.call(
       ProducerService.method.waitMessage,
       () => ({
         queue: this.queueName,
@@ -316,16 +324,22 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
       }),
       options,
     );
+    const { result, deadReason, createTime, claimTime, finishTime } = response;
     return {
-      id: messageId,
-      state: pb.MessageState[state] as MessageState,
-      finished,
+      id: response.messageId,
+      state: pb.MessageState[response.state] as MessageState,
+      finished: response.finished,
       result: result.length > 0 ? await this.results.decode("result", result) : undefined,
       deadReason: deadReason ? pb.DeadReason[deadReason] : "",
-      reasonCode,
-      lastError,
-      progress,
-      replacedBy,
+      reasonCode: response.reasonCode,
+      lastError: response.lastError,
+      refused: response.refused,
+      attempt: response.attempt,
+      createTime: createTime && timestampDate(createTime),
+      claimTime: claimTime && timestampDate(claimTime),
+      finishTime: finishTime && timestampDate(finishTime),
+      progress: response.progress,
+      replacedBy: response.replacedBy,
     };
   }
 
@@ -413,6 +427,9 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     const task = this.taskName && {
       attributes: { ...options.attributes, [taskAttribute]: this.taskName },
     };
+    if ((this.taskName ?? options.attributes?.[taskAttribute]) === anyTask) {
+      throw v.invalid(`${prefix}task`, `cannot be "${anyTask}", which only registers a handler`);
+    }
     return {
       queue: this.queueName,
       data,
@@ -420,6 +437,8 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
       payload,
       contentType: options.contentType ?? this.payloads.codec.contentType,
       validate: () => this.payloads.validate(`${prefix}payload`, payload),
+      validateNow: () => this.payloads.validateNow(`${prefix}payload`, payload),
+      declare: () => this.settings && this.client.declarations.start(this.queueName, this.settings),
     };
   }
 
@@ -466,7 +485,8 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> extends Task<
 
   /**
    * Returns a named task, whose messages have the attribute `queuebox-task`. It shares the queue's
-   * settings, concurrency limit and default codecs, but not its types or schemas.
+   * settings, concurrency limit and default codecs, but not its types or schemas. The name `*`
+   * serves only to register a handler for all other tasks.
    */
   task<D = unknown, R = unknown, I = D>(
     name: string,

@@ -1,12 +1,18 @@
 // Client transactions. They use only the database, which must be the one that the server uses.
+//
+// Each call queues all its statements before its first `await`. A later statement could run after
+// the caller's COMMIT or ROLLBACK, such as when another member of a Promise.all fails.
 
+import { allInOrder } from "./async.js";
 import type { Context } from "./config.js";
 import {
   dialects,
+  type Database,
   type ErrorKind,
   type Options,
-  type SqlValue,
-  type Transaction,
+  type Row,
+  type Rows,
+  type Statement,
 } from "./dialects.js";
 import { claimLost, QueueBoxError, tooLarge } from "./errors.js";
 import type { Handle } from "./handle.js";
@@ -18,12 +24,12 @@ import {
   type MessageInfo,
   type Outgoing,
 } from "./message.js";
-import { invalidResult } from "./outcomes.js";
+import { invalidFollowUp } from "./outcomes.js";
 import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
 export * from "./adapters.js";
-export type { Dialect, SqlValue, Transaction } from "./dialects.js";
+export type { Database, Dialect, SqlValue } from "./dialects.js";
 
 /** Identifies a message after the commit. Pass it to `queue.result` or `queue.cancel`. */
 export interface Reference {
@@ -37,27 +43,61 @@ export interface CompleteOptions {
 }
 
 /**
- * Enqueues a message in the transaction `tx`. It does not contact the
- * server, and the queue need not exist yet. If the message is refused, a commit
- * stores all of your rows or none. Roll back after any other error.
+ * Enqueues a message in the transaction `tx`, and rejects if that is not open. It needs no server,
+ * and the queue need not exist yet. If the message is refused, a commit stores all of your rows or
+ * none. Roll back after any other error. The queue's schema must be synchronous.
  */
-export async function enqueueInTransaction<Input>(
-  tx: Transaction,
+export function enqueueInTransaction<Input>(
+  tx: Database,
   queue: Task<unknown, unknown, Input>,
   data: NoInfer<Input>,
   options: EnqueueOptions = {},
 ): Promise<Reference> {
-  checkAdapter(tx);
+  return enqueue(tx, queue, data, options, true);
+}
+
+/**
+ * Is like `enqueueInTransaction`, but also accepts a pool, or a connection outside a transaction.
+ * The message has then committed when the call resolves.
+ */
+export function enqueueInDatabase<Input>(
+  db: Database,
+  queue: Task<unknown, unknown, Input>,
+  data: NoInfer<Input>,
+  options: EnqueueOptions = {},
+): Promise<Reference> {
+  return enqueue(db, queue, data, options, db?.kind === "transaction");
+}
+
+async function enqueue<Input>(
+  db: Database,
+  queue: Task<unknown, unknown, Input>,
+  data: Input,
+  options: EnqueueOptions,
+  needsTransaction: boolean,
+): Promise<Reference> {
+  checkAdapter(db);
   v.check("queue", queue, v.queue);
   const { client } = queue;
   const message = queue.prepare(data, options);
-  await message.validate();
-  if (client.offline) {
-    await client.send([message], false);
+  message.validateNow();
+  const guarded = needsTransaction && needsGuard(db);
+  if (client.recorder) {
+    const { undo } = client.recorder(message);
+    db.onRollback?.(undo);
     return { idempotencyKey: keyOf(message) };
   }
-  const pinned = await pin(tx);
-  return client.tracer.send(queue.queueName, 1, () => insert(pinned, client, message));
+  return client.tracer.send(queue.queueName, 1, async () => {
+    const row = toRow(client, message);
+    const statements = dialects[db.dialect].enqueue({ schema: client.sqlSchema, guarded }, row);
+    const running = runAll(db, statements);
+    message.declare();
+    const results = await running.catch((error: Error) => {
+      throw translate(db, error);
+    });
+    checkGuard(db, results);
+    return { idempotencyKey: row.options.idempotency_key };
+  });
 }
 
 /**
@@ -73,60 +113,62 @@ export async function enqueueInTransaction<Input>(
  * means that another worker may have the message.
  */
 export async function completeInTransaction(
-  tx: Transaction,
+  tx: Database,
   job: Job,
   options: CompleteOptions = {},
 ): Promise<void> {
   const state = (job as Partial<ActiveJob<unknown>> | undefined)?.state;
   state?.beginTransaction();
   checkAdapter(tx);
-  let wasOpen = false;
+  const guarded = needsGuard(tx);
+  let sent = false;
   try {
     if (!state) throw v.invalid("job", "must be the object from a Worker or from queue.claim()");
     v.checkOptions(options, { result: v.anything });
-    const completion = await state.encode(options.result);
+    const completion = state.encodeNow(options.result);
     const { handle } = state;
     if (!handle) return void (state.simulated = completion);
-    const pinned = await pin(tx);
-    wasOpen = true;
+    handle.thread.poll();
+    handle.checkHeld();
+    sent = true;
     await handle.client.tracer.settle("complete", handle.info, () =>
-      complete(pinned, handle, completion),
+      complete(tx, guarded, handle, completion),
     );
   } catch (error) {
-    // The transaction has ended, or another statement has aborted it (25P02). An abort would race
-    // with the caller's rollback, and could reach the connection's next user.
     const { field, code } = Object(error) as { field?: string; code?: string };
+    // The transaction has ended, or another statement has aborted it (25P02).
     if (field === "db" || code === "25P02") throw error;
-    // After a deadlock, MySQL has ended the transaction, but the caller may continue to write.
-    if (wasOpen || (await isOpen(tx).catch(() => true))) await abort(tx);
-    throw wasOpen && code === "INVALID_ARGUMENT" ? invalidResult(error) : error;
+    await abort(tx, sent ? error : undefined);
+    const inFollowUp = sent && code === "INVALID_ARGUMENT" && field !== "result";
+    throw inFollowUp ? invalidFollowUp(error) : error;
   }
 }
 
 async function complete(
-  tx: Pinned,
+  tx: Database,
+  guarded: boolean,
   handle: Handle,
   { result, followUps }: Completion,
 ): Promise<void> {
   const { client, info } = handle;
-  const dialect = dialects[tx.dialect];
-  handle.thread.poll();
-  handle.checkHeld();
-  const statement = dialect.complete(
-    client.sqlSchema,
+  const statements = dialects[tx.dialect].complete(
+    { schema: client.sqlSchema, guarded },
     [info.queue, info.id, handle.token],
     result?.length ? toBuffer(result) : null,
+    followUps.map((followUp) => toRow(client, followUp, info)),
   );
-  const rows = await tx.run(...statement).catch((error: unknown) => {
-    if (raised(tx, error, "claimLost")) return [];
-    throw translate(tx, error);
-  });
-  if (rows.length === 0) {
-    handle.post({ type: "abandon" });
-    await handle.ended;
-    throw new QueueBoxError(claimLost("it expired, was revoked or is already settled; roll back"));
+  const running = runAll(tx, statements);
+  for (const followUp of followUps) followUp.declare();
+  try {
+    const results = await running;
+    checkGuard(tx, results);
+    if (results[0]!.length > 0) return;
+  } catch (error) {
+    if (!raised(tx, error, "claimLost")) throw translate(tx, error as Error);
   }
-  for (const followUp of followUps) await insert(tx, client, followUp, info);
+  handle.post({ type: "abandon" });
+  await handle.ended;
+  throw new QueueBoxError(claimLost("it expired, was revoked or is already settled; roll back"));
 }
 
 /** Returns the arguments that a follow-up inherits. The server cannot find its parent. */
@@ -146,19 +188,13 @@ function inherited({ queue, options }: Outgoing, parent: MessageInfo): Partial<O
   return added;
 }
 
-async function insert(
-  tx: Pinned,
-  client: Context,
-  message: Outgoing,
-  parent?: MessageInfo,
-): Promise<Reference> {
+function toRow(client: Context, message: Outgoing, parent?: MessageInfo): Row {
   const { queue, payload, contentType, options } = message;
-  const idempotencyKey = keyOf(message);
-  const statement = dialects[tx.dialect].enqueue(client.sqlSchema, queue, toBuffer(payload), {
+  const named: Options = {
     content_type: contentType,
     attributes: options.attributes,
     metadata: client.tracer.inject(options.metadata ?? {}),
-    idempotency_key: idempotencyKey,
+    idempotency_key: keyOf(message),
     ordering_key: options.orderingKey,
     priority: options.priority,
     delay_ms: options.delayMs ? Math.ceil(options.delayMs) : undefined,
@@ -173,11 +209,8 @@ async function insert(
     replace_pending: options.replacePending,
     max_delay_ms: options.maxDelayMs ? Math.ceil(options.maxDelayMs) : undefined,
     ...(parent && inherited(message, parent)),
-  });
-  await tx.run(...statement).catch((error: unknown) => {
-    throw translate(tx, error);
-  });
-  return { idempotencyKey };
+  };
+  return { queue, payload: toBuffer(payload), options: named };
 }
 
 function keyOf({ options }: Outgoing): string {
@@ -189,7 +222,7 @@ function toBuffer(data: Uint8Array): Buffer {
   return Buffer.from(data.buffer, data.byteOffset, data.byteLength);
 }
 
-function checkAdapter(tx: Transaction): void {
+function checkAdapter(tx: Database): void {
   if (typeof tx?.run !== "function") {
     throw v.invalid(
       "db",
@@ -201,58 +234,74 @@ function checkAdapter(tx: Transaction): void {
   }
 }
 
-/** Runs statements only in the transaction that was open at the start of a call. */
-type Pinned = Pick<Transaction, "dialect" | "run">;
+function noTransaction(): QueueBoxError {
+  const problem = "is not in a transaction; pass an open one, or use enqueueInDatabase";
+  return v.invalid("db", problem);
+}
+
+/** Throws if there is certainly no transaction, and returns true if the database must check. */
+function needsGuard(tx: Database): boolean {
+  const open = isOpen(tx);
+  if (open === false) throw noTransaction();
+  return !open;
+}
+
+function isOpen(tx: Database): boolean | undefined {
+  return tx.kind === "pool" ? false : tx.isOpen?.();
+}
+
+/** The other databases raise an error instead. */
+function checkGuard(tx: Database, results: Rows[]): void {
+  if (tx.dialect === "postgres" && results.at(-1)!.length === 0) throw noTransaction();
+}
 
 /**
- * Checks that a transaction is open. It can end during the call, such as when another member of a
- * Promise.all fails. A later statement would then commit alone, or join the next transaction.
+ * Keeps a transaction from committing after a failed completion. `failure` is the error of its
+ * statements, if they were sent. If the caller has not waited, the transaction may have ended, and
+ * an abort could then reach the connection's next user.
  */
-async function pin(tx: Transaction): Promise<Pinned> {
-  const { dialect } = tx;
-  const closed = () =>
-    v.invalid("db", "is not in a transaction; begin one, and await this call in it");
-  if (!(await isOpen(tx))) throw closed();
-  if (dialect !== "postgres") {
-    // A statement cannot test for a transaction here. A second check follows any ROLLBACK that was
-    // queued during the first.
-    if (!(await isOpen(tx))) throw closed();
-    return { dialect, run: (...statement) => run(tx, ...statement) };
-  }
-  const current = "pg_catalog.pg_current_xact_id()::text";
-  const currentId = async () => {
-    const [row] = await run(tx, `SELECT ${current}`, []);
-    return String(Object.values(row as object)[0]); // Libraries can rename columns.
-  };
-  const id = await currentId();
-  return {
-    dialect,
-    async run(sql, values) {
-      const guard = `WHERE ${current} = $${values.length + 1}::text`;
-      const rows = await run(tx, `${sql} ${guard}`, [...values, id]);
-      if (rows.length === 0 && (await currentId()) !== id) throw closed();
-      return rows;
-    },
-  };
-}
-
-async function isOpen(tx: Transaction): Promise<boolean> {
-  return (await tx.isOpen?.()) !== false;
-}
-
-async function abort(tx: Transaction): Promise<void> {
+async function abort(tx: Database, failure: unknown): Promise<void> {
+  // Outside a transaction, PostgreSQL's abort has no effect, so it need not wait for a check.
+  const immediate = tx.dialect === "postgres" && !failure;
+  if (!(isOpen(tx) ?? (immediate || (await needsAbort(tx, failure))))) return;
+  const statements = dialects[tx.dialect].abort.map((sql): Statement => [sql, []]);
   // PostgreSQL's last statement fails on purpose. Others fail if the connection has ended.
-  if (tx.rollback) await tx.rollback().catch(() => {});
-  else for (const sql of dialects[tx.dialect].abort) await run(tx, sql, []).catch(() => {});
+  await (tx.rollback ? tx.rollback() : runAll(tx, statements)).catch(() => {});
+}
+
+/** The errors after which MySQL may have ended the transaction without the caller's knowledge. */
+const mysqlRollbacks: unknown[] = [1020, 1205, 1213];
+
+async function needsAbort(tx: Database, failure: unknown): Promise<boolean> {
+  const errorOf = (...statements: string[]) =>
+    runAll(
+      tx,
+      statements.map((sql) => [sql, []]),
+    ).then(
+      () => undefined,
+      (error: { code?: unknown }) => error,
+    );
+  switch (tx.dialect) {
+    case "postgres":
+      // A transaction in which a statement has failed refuses every query.
+      return (await errorOf("SELECT 1"))?.code === "25P02";
+    case "mysql":
+      if (mysqlRollbacks.includes((failure as { errno?: number } | undefined)?.errno)) return true;
+      // Only a transaction keeps a savepoint.
+      return !(await errorOf("SAVEPOINT queuebox_open", "RELEASE SAVEPOINT queuebox_open"));
+    case "sqlserver":
+      return true;
+  }
 }
 
 /**
- * Runs a statement. An error keeps only the driver's message and codes, because drivers and ORMs
+ * Queues statements. An error keeps only the driver's message and codes, because drivers and ORMs
  * attach the values, which include the payload and the claim token.
  */
-async function run(tx: Transaction, sql: string, values: SqlValue[]): Promise<readonly unknown[]> {
+async function runAll(tx: Database, statements: Statement[]): Promise<Rows[]> {
   try {
-    return await tx.run(sql, values);
+    if (tx.runAll) return await tx.runAll(statements);
+    return await allInOrder(statements.map((statement) => tx.run(...statement)));
   } catch (thrown) {
     const { property } = dialects[tx.dialect].errors;
     let error = Object(thrown) as Record<string, unknown>;
@@ -267,7 +316,7 @@ async function run(tx: Transaction, sql: string, values: SqlValue[]): Promise<re
   }
 }
 
-function raised(tx: Transaction, error: unknown, kind: ErrorKind): boolean {
+function raised(tx: Database, error: unknown, kind: ErrorKind): boolean {
   const { errors } = dialects[tx.dialect];
   return (error as Record<string, unknown> | undefined)?.[errors.property] === errors[kind];
 }
@@ -276,15 +325,16 @@ function raised(tx: Transaction, error: unknown, kind: ErrorKind): boolean {
 const problemPattern = /queuebox: ((\w+?)_(?:too|out|is|not|and|has|malformed).*)/;
 
 /** Converts an argument error, and explains missing routines. */
-function translate(tx: Transaction, error: unknown): unknown {
+function translate(tx: Database, error: Error): Error {
+  if (raised(tx, error, "noTransaction")) return noTransaction();
   if (raised(tx, error, "missing")) {
     const message =
       "cannot find QueueBox's routines; run queuebox-server migrate, " +
-      `or set the client's sqlSchema to their location: ${(error as Error).message}`;
+      `or set the client's sqlSchema to their location: ${error.message}`;
     return Object.assign(new Error(message), error);
   }
   if (!raised(tx, error, "invalid")) return error;
-  const [, problem, argument] = problemPattern.exec((error as Error).message) ?? [];
+  const [, problem, argument] = problemPattern.exec(error.message) ?? [];
   if (!problem || !argument) return error;
   if (/^(payload|result)_too_large/.test(problem)) {
     return new QueueBoxError(tooLarge(argument, problem));

@@ -5,7 +5,14 @@ import { Client } from "./client.js";
 import { notCommitted } from "./errors.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
-import { enqueueRules, type EnqueueOptions, type MessageInfo, type Outgoing } from "./message.js";
+import {
+  enqueueRules,
+  resultDropped,
+  taskAttribute,
+  type EnqueueOptions,
+  type MessageInfo,
+  type Outgoing,
+} from "./message.js";
 import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
@@ -16,26 +23,34 @@ export interface RecordedMessage {
   options: EnqueueOptions;
 }
 
-/** A client that validates and records enqueues, without deduplication. Other requests fail. */
+/**
+ * Disconnects a client for good, and returns the list in which its enqueues are then recorded,
+ * including those in a database. They are validated, but not deduplicated. Other requests fail.
+ * A rollback removes its messages with Knex and pg, and with Drizzle and TypeORM on pg.
+ */
+export function recordEnqueues(client: Client): RecordedMessage[] {
+  v.check("client", client, v.having("a Client", "queue", "thread"));
+  const enqueued: RecordedMessage[] = [];
+  let count = 0;
+  client.recorder = (message) => {
+    const recorded = record(message);
+    enqueued.push(recorded);
+    const undo = () => {
+      if (enqueued.includes(recorded)) enqueued.splice(enqueued.indexOf(recorded), 1);
+    };
+    return { id: `test-${++count}`, undo };
+  };
+  void client.close(); // A unit test must never reach a real server.
+  return enqueued;
+}
+
+/** A client whose enqueues are recorded. See {@link recordEnqueues}. */
 export class TestClient extends Client {
   /** The enqueued messages, in order. */
-  readonly enqueued: RecordedMessage[] = [];
-  /** @internal */
-  override readonly offline = true;
+  readonly enqueued: RecordedMessage[] = recordEnqueues(this);
 
   constructor() {
     super({ address: "127.0.0.1", token: "" });
-    void this.close(); // A unit test must never reach a real server.
-  }
-
-  /** @internal */
-  override send(messages: Outgoing[]): ReturnType<Client["send"]> {
-    return Promise.resolve(
-      messages.map((message) => ({
-        messageId: `test-${this.enqueued.push(record(message))}`,
-        duplicate: false,
-      })),
-    );
   }
 }
 
@@ -56,6 +71,7 @@ export interface RunResult<Result> {
   followUps: RecordedMessage[];
   /** The error text that the server would store. */
   error?: string;
+  /** The code of a dead letter, or `result_dropped` if the result cannot be stored. */
   reasonCode?: string;
   delayMs?: number;
   /** The checkpoint that was stored when the handler ended, if any. */
@@ -104,12 +120,8 @@ export async function runHandler<Data, Result, Input>(
     checkpoint,
     ...overrides
   } = options;
-  const {
-    payload,
-    contentType,
-    options: { attributes = {} },
-  } = queue.prepare(data, {});
-  const info = {
+  const payload = queue.payloads.encode("payload", data);
+  const info: MessageInfo = {
     id: "test",
     queue: queue.queueName,
     attempt: 1,
@@ -122,8 +134,8 @@ export async function runHandler<Data, Result, Input>(
     afterBatch: "",
     batchOutcome: { completed: 0, dead: 0, cancelled: 0 },
     priority: 0,
-    contentType,
-    attributes,
+    contentType: queue.payloads.codec.contentType,
+    attributes: queue.taskName ? { [taskAttribute]: queue.taskName } : {},
     metadata: {},
     createTime: new Date(),
     lastError: "",
@@ -147,7 +159,9 @@ export async function runHandler<Data, Result, Input>(
   const result = action.result?.length
     ? await queue.results.decode("result", action.result)
     : undefined;
-  return { outcome: "complete", result, followUps: action.followUps.map(record), ...saved };
+  const dropped = action.resultError && { error: action.resultError, reasonCode: resultDropped };
+  const followUps = action.followUps.map(record);
+  return { outcome: "complete", result, followUps, ...dropped, ...saved };
 }
 
 function record({ queue, data, options }: Outgoing): RecordedMessage {

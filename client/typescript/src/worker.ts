@@ -1,3 +1,4 @@
+import { AsyncResource } from "node:async_hooks";
 import { once, setMaxListeners } from "node:events";
 import { isMainThread } from "node:worker_threads";
 import { within } from "./async.js";
@@ -19,15 +20,19 @@ export interface WorkerOptions {
   onFailure?: (error: QueueBoxError) => unknown;
 }
 
-/** `starting` lasts until the server answers. `disconnected` means that claims are being retried. */
+/**
+ * `starting` lasts until the server answers. `disconnected` means that claims are being retried.
+ * `stuck` means that every slot of a queue holds a handler that still runs `stopTimeoutMs` after its
+ * cancellation. Restart such a process; the worker recovers only if a handler returns.
+ */
 export type WorkerState =
-  "starting" | "running" | "disconnected" | "stopping" | "stopped" | "failed";
+  "starting" | "running" | "disconnected" | "stuck" | "stopping" | "stopped" | "failed";
 
 export interface WorkerStatus {
   state: WorkerState;
   /** True if the state is `running`. */
   healthy: boolean;
-  /** Why the worker is `failed` or `disconnected`. */
+  /** Why the worker is `failed`, `stuck` or `disconnected`. */
   error: QueueBoxError | undefined;
   /** The number of handlers that are running. */
   running: number;
@@ -36,7 +41,8 @@ export interface WorkerStatus {
 /** Runs handlers for one or more queues, and continues through server outages. It runs once. */
 export class Worker {
   readonly #client: Client;
-  readonly #options: WorkerOptions;
+  readonly #onFailure: WorkerOptions["onFailure"];
+  readonly #stopTimeoutMs: number;
   readonly #consumers = new Map<string, Consumer>();
   readonly #middleware: Middleware[] = [];
   readonly #stopping = new AbortController();
@@ -51,13 +57,15 @@ export class Worker {
       onFailure: v.callable,
     });
     this.#client = client;
-    this.#options = { ...options };
+    this.#onFailure = options.onFailure;
+    this.#stopTimeoutMs = options.stopTimeoutMs ?? 30_000;
     setMaxListeners(0, this.#stopping.signal); // Each queue adds a listener.
   }
 
   /**
    * Registers the handler of a queue or a task, before the worker starts. A queue's handler receives
-   * the messages that match no task. Without one, they are released for 5 to 10 seconds.
+   * only messages without a task. The task `*` receives those of every task that has no handler. A
+   * message that no handler matches waits for another worker, and is retried after an hour.
    */
   handle<Data, Result>(
     queue: Task<Data, Result, never>,
@@ -83,7 +91,8 @@ export class Worker {
     v.check("handler", handler, v.callable);
     const name = queue.queueName;
     const consumer =
-      this.#consumers.get(name) ?? new Consumer(this.#client, name, this.#middleware);
+      this.#consumers.get(name) ??
+      new Consumer(this.#client, name, this.#middleware, this.#stopTimeoutMs);
     consumer.add(queue, options, handler);
     this.#consumers.set(name, consumer);
     return this;
@@ -154,6 +163,8 @@ export class Worker {
     });
     if (this.#failure) return is("failed", this.#failure);
     if (this.#stopping.signal.aborted) return is(this.#serving ? "stopping" : "stopped");
+    const message = consumers.find((consumer) => consumer.blockage)?.blockage;
+    if (message) return is("stuck", new QueueBoxError({ code: "DEADLINE_EXCEEDED", message }));
     const problem = consumers.find((consumer) => consumer.problem)?.problem;
     if (problem) return is("disconnected", new QueueBoxError(problem));
     return is(this.#serving && consumers.every((c) => c.answered) ? "running" : "starting");
@@ -171,6 +182,7 @@ export class Worker {
     // Without this timer, the process would exit if every slot held a hung handler.
     const keepAlive = setInterval(() => {}, v.maxInt32);
     const { signal } = this.#stopping;
+    const origin = new AsyncResource("QueueBoxWorker");
     this.#serving = true;
     const declared = Promise.all(
       consumers.map((c) => c.declare(signal).catch((error) => this.#fail(c, error))),
@@ -178,14 +190,14 @@ export class Worker {
     const drained = Promise.all(
       consumers.map(async (consumer) => {
         await declared;
-        await consumer.claim(signal).catch((error) => this.#fail(consumer, error));
+        await consumer.claim(signal, origin).catch((error) => this.#fail(consumer, error));
         await consumer.drain();
       }),
     );
     await once(signal, "abort");
     clearInterval(keepAlive);
 
-    const timeoutMs = this.#options.stopTimeoutMs ?? 30_000;
+    const timeoutMs = this.#stopTimeoutMs;
     const handles = () => consumers.flatMap((consumer) => [...consumer.handles]);
     for (const handle of handles()) handle.post({ type: "shutdown", timeoutMs });
     try {
@@ -207,7 +219,7 @@ export class Worker {
     this.#client.log("error", `stopping the worker: ${message}`);
     this.#stopping.abort();
     Promise.resolve(failure)
-      .then(this.#options.onFailure)
+      .then(this.#onFailure)
       .catch((error) => this.#client.log("error", `onFailure failed: ${errorText(error)}`));
   }
 

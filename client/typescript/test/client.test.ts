@@ -199,3 +199,36 @@ test("a job inherits neither the context nor the trace of the previous job", asy
   assert.equal(traces.size, 3);
   assert.deepEqual(new Set(followUps.map((m) => m.metadata.traceparent!.split("-")[1])), traces);
 });
+
+// In a new process, no AsyncLocalStorage has enabled the promise hooks yet.
+test("the first use of an AsyncLocalStorage does not reach later jobs", async () => {
+  const script = `
+    import { AsyncLocalStorage } from "node:async_hooks";
+    import { setImmediate } from "node:timers/promises";
+    import { Client, Worker } from "@queuebox/client";
+    const storage = new AsyncLocalStorage();
+    const client = new Client({ address: "${address}" });
+    const queue = client.queue("context-" + process.pid);
+    const worker = new Worker(client).handle(queue, async (job) => {
+      const inherited = storage.getStore();
+      if (process.env.LATE) await setImmediate();
+      storage.enterWith("user");
+      return inherited ?? "none";
+    });
+    await worker.start();
+    for (let i = 0; i < 3; i++) console.log(await (await queue.enqueue(i)).result());
+    await worker.stop();`;
+  for (const env of [{}, { LATE: "1" }]) {
+    assert.equal(await node(["--input-type=module", "--eval", script], env), "none\n".repeat(3));
+  }
+});
+
+test("a declaration that cannot reach the server does not keep the process alive", async () => {
+  const script = `
+    import { Client } from "@queuebox/client";
+    import { enqueueInDatabase } from "@queuebox/client/sql";
+    const queue = new Client({ address: "127.0.0.1:1" }).queue("q", { settings: { maxAttempts: 1 } });
+    await enqueueInDatabase({ dialect: "mysql", run: async () => [] }, queue, 1);
+    console.log("stored");`;
+  assert.equal(await node(["--input-type=module", "--eval", script]), "stored\n");
+});

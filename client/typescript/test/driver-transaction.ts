@@ -8,7 +8,7 @@ import {
   enqueueInTransaction,
   fromMssql,
   fromMysql2,
-  type Transaction,
+  type Database,
 } from "@queuebox/client/sql";
 import mssql from "mssql";
 import mysql from "mysql2/promise";
@@ -22,7 +22,7 @@ function setting(name: string): string {
 
 /** A connection with an open transaction. */
 interface Session {
-  db: Transaction;
+  db: Database;
   query(sql: string): Promise<unknown>;
   commit(): Promise<unknown>;
   rollback(): Promise<unknown>;

@@ -22,7 +22,7 @@ import {
   fromMysql2,
   fromPg,
 } from "@queuebox/client/sql";
-import { runHandler, TestClient } from "@queuebox/client/testing";
+import { recordEnqueues, runHandler, TestClient } from "@queuebox/client/testing";
 import mssql from "mssql";
 import mysql from "mysql2/promise";
 import pg from "pg";
@@ -95,12 +95,24 @@ test("invalid arguments and unknown options name the field", async () => {
     ["typo", () => queue.previewSchedule(typo)],
     ["delay_ms", () => new Snooze(NaN)],
     ["handler", () => new Worker(client).start()],
-    // @ts-expect-error A Pool is also a type error.
-    ["db", () => fromPg(new pg.Pool())],
-    // @ts-expect-error A Pool is also a type error.
-    ["db", () => fromMysql2(mysql.createPool({}))],
-    // @ts-expect-error A ConnectionPool is also a type error.
-    ["db", () => fromMssql(new mssql.ConnectionPool({ server: "db" }))],
+    ["db", () => enqueueInTransaction(fromPg(new pg.Pool()), queue, 1)],
+    ["db", () => enqueueInTransaction(fromMysql2(mysql.createPool({})), queue, 1)],
+    [
+      "db",
+      () => enqueueInTransaction(fromMssql(new mssql.ConnectionPool({ server: "db" })), queue, 1),
+    ],
+    [
+      "payload",
+      () => enqueueInTransaction(noDatabase, client.queue("q", { schema: v.objectAsync({}) }), {}),
+    ],
+    ["task", () => queue.task("*").enqueue(1)],
+    [
+      "settings",
+      () =>
+        new Worker(client)
+          .handle(client.queue("q", { settings: { maxAttempts: 1 } }), fail)
+          .handle(client.queue("q", { settings: { maxAttempts: 2 } }).task("t"), fail),
+    ],
     ["dialect", () => enqueueInTransaction({ ...noDatabase, dialect: "db2" as never }, queue, 1)],
     ["db", () => completeInTransaction(new pg.Pool() as never, {} as never)],
   ];
@@ -258,7 +270,7 @@ test("the error text has the causes, the members of an aggregate and five frames
 });
 
 test("JSON that would lose a value is refused with its path", async () => {
-  const lossy = [NaN, -Infinity, 1n, undefined, new Map(), new Set(), new Date(NaN), fail, /x/];
+  const lossy = [NaN, -Infinity, 1n, new Map(), new Set(), new Date(NaN), fail, /x/];
   const unportable = [2 ** 53 + 2, -1e20, new Date("+010000-01-01")];
   for (const value of [
     ...lossy,
@@ -270,9 +282,9 @@ test("JSON that would lose a value is refused with its path", async () => {
   ]) {
     const data = { first: {}, items: [1, value] };
     await assert.rejects(queue.enqueue(data), { field: "payload", message: /at \$\.items\[1\]$/ });
-    assert.equal((await runHandler(queue, () => data, 1)).reasonCode, "invalid_result");
+    assert.equal((await runHandler(queue, () => data, 1)).reasonCode, "result_dropped");
     const followUp = (job: Job) => job.followUp(queue, data);
-    assert.equal((await runHandler(queue, followUp, 1)).reasonCode, "invalid_result");
+    assert.equal((await runHandler(queue, followUp, 1)).reasonCode, "invalid_follow_up");
   }
   const data = { time: new Date(0), bytes: Buffer.of(255, 216), absent: undefined, none: null };
   assert.deepEqual((await runHandler(queue, (job) => job.data, data)).result, {
@@ -309,12 +321,43 @@ test("an integer beyond 2^53 is decoded as a string of its digits", () => {
   assert.throws(() => decode(`{${n}:1}`), SyntaxError);
 });
 
-test("a schema refuses another spelling of an absent field, but no other unknown key", async () => {
-  const schema = v.object({ items: v.array(v.object({ gift_note: v.optional(v.string()) })) });
-  const run = (item: object) =>
-    runHandler(client.queue("q", { schema }), () => {}, { items: [item] });
-  assert.match((await run({ giftNote: "hi" })).error!, /"giftNote" must be spelled "gift_note"/);
-  assert.equal((await run({ gift_note: "hi", giftNote: "hi", added: 1 })).outcome, "complete");
+test("only the schema decides which keys a payload may have", async () => {
+  const fields = { gift_note: v.optional(v.string()) };
+  const run = (schema: v.GenericSchema) =>
+    runHandler(client.queue("q", { schema }), () => {}, { giftNote: "hi" });
+  assert.equal((await run(v.object(fields))).outcome, "complete");
+  assert.equal((await run(v.strictObject(fields))).reasonCode, "decode_error");
+});
+
+test("work is completed with its follow-ups, whatever it returns", async () => {
+  const circular: Record<string, unknown> = {};
+  circular.self = circular;
+  const queryResult = { rows: [], parsers: [String] };
+  for (const value of [queryResult, new Response("ok"), circular, 1n]) {
+    const handler = (job: Job) => {
+      job.followUp(queue, "next");
+      return value;
+    };
+    const { outcome, reasonCode, error, followUps } = await runHandler(queue, handler, 1);
+    assert.deepEqual([outcome, reasonCode, followUps.length], ["complete", "result_dropped", 1]);
+    assert.match(error!, /^result cannot be encoded/);
+  }
+  const run = await runHandler(queue, () => Promise.all([setImmediate(), setImmediate()]), 1);
+  assert.deepEqual(run, { outcome: "complete", result: [null, null], followUps: [] });
+});
+
+test("an application's own client can record its enqueues", async () => {
+  const own = new Client();
+  const orders = own.queue("orders", { settings: { maxAttempts: 1 } });
+  const enqueued = recordEnqueues(own);
+  await orders.enqueue(1);
+  await enqueueInTransaction(noDatabase, orders, 2);
+  assert.deepEqual(
+    enqueued.map(({ data }) => data),
+    [1, 2],
+  );
+  await assert.rejects(orders.claim(), { code: "CANCELLED" });
+  await assert.rejects(orders.declare(), { code: "CANCELLED" });
 });
 
 test("an option overrides the environment, and an error names the variable", () => {

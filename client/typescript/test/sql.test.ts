@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { mock, test } from "node:test";
 import { inspect } from "node:util";
 import { context, propagation } from "@opentelemetry/api";
 import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
@@ -181,27 +181,36 @@ for (const engine of ["postgres", "mysql"] as const) {
         await sql("BEGIN");
         await completeInTransaction(db, job).finally(() => sql("ROLLBACK"));
       });
-      await assert.rejects(run, { reasonCode: "invalid_result", lastError: /ordering_key/ });
+      await assert.rejects(run, { reasonCode: "invalid_follow_up", lastError: /ordering_key/ });
     });
 
-    if (engine === "postgres") {
-      await t.test(
-        "a call neither joins nor aborts the connection's next transaction",
-        async () => {
-          const { sent, job } = await claimOne();
-          await sql("BEGIN");
-          let statements = 0;
-          const run: typeof db.run = async (...statement) => {
-            if (++statements === 2) await sql("ROLLBACK; BEGIN; INSERT INTO item VALUES (1)");
-            return db.run(...statement);
-          };
-          await assert.rejects(completeInTransaction({ ...db, run }, job), { field: "db" });
-          await sql("COMMIT");
-          assert.deepEqual(await sql("SELECT n FROM item"), [{ n: 1 }]);
-          assert.equal((await sent.state()).state, "PROCESSING");
-        },
-      );
-    }
+    await t.test("an enqueue sends one statement, and a completion one for each part", async () => {
+      const { queue, job } = await claimOne();
+      const run = mock.fn(db.run.bind(db));
+      await sql("BEGIN");
+      await enqueueInTransaction({ ...db, run }, queue, 1);
+      assert.equal(run.mock.callCount(), 1);
+      job.followUp(queue, 2);
+      await completeInTransaction({ ...db, run }, job);
+      assert.equal(run.mock.callCount(), engine === "postgres" ? 2 : 3);
+    });
+
+    await t.test("a call neither joins nor aborts the connection's next transaction", async () => {
+      const { sent, job } = await claimOne();
+      await sql("BEGIN");
+      const completing = completeInTransaction(db, job);
+      await Promise.all([completing, sql("ROLLBACK; BEGIN; INSERT INTO item VALUES (1)")]);
+      await sql("COMMIT");
+      assert.deepEqual(await sql("SELECT n FROM item"), [{ n: 1 }]);
+      assert.equal((await sent.state()).state, "PROCESSING");
+    });
+
+    await t.test("a completion carries 1,000 follow-ups", async () => {
+      const { queue, job } = await claimOne();
+      for (let n = 0; n < 1000; n++) job.followUp(queue, n);
+      await sql("BEGIN");
+      await completeInTransaction(db, job);
+    });
 
     await t.test("a repeated transaction enqueues its follow-ups once", async () => {
       const { queue, job } = await claimOne();

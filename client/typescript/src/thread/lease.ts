@@ -7,7 +7,7 @@ export class Lease {
   readonly queue: string;
   readonly messageId: string;
   readonly claimToken: string;
-  readonly timeoutMs: number;
+  timeoutMs: number;
   /** Only a held lease is renewed (K4). */
   state: "held" | "settling" | "ended" = "held";
   /**

@@ -52,6 +52,7 @@ export class Leases implements HeartbeatListener {
     switch (command.type) {
       case "started":
         lease.started = true;
+        lease.timeoutMs = command.timeoutMs;
         lease.timeoutAt = performance.now() + lease.timeoutMs;
         lease.deadline = lease.validUntil;
         return this.#schedule(lease.dueAt);

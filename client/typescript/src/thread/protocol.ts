@@ -17,7 +17,7 @@ export interface ClaimParams {
   maxMessages: number;
   leaseMs: number;
   waitMs: number;
-  /** The handler timeout. */
+  /** How long a claim can wait for its handler to start. */
   timeoutMs: number;
   /** Makes the first poll return at once, to show whether the server answers. */
   probe?: boolean;
@@ -35,12 +35,13 @@ export interface Delivery {
 }
 
 export type Settlement =
-  Failure | { type: "complete"; result?: Uint8Array; followUps: EnqueueRequest[] };
+  | Failure
+  | { type: "complete"; result?: Uint8Array; resultError?: string; followUps: EnqueueRequest[] };
 
 export type LeaseCommand =
   | Settlement
   // The handler has started, so its timeout begins.
-  | { type: "started" }
+  | { type: "started"; timeoutMs: number }
   // The handler cannot start until the lease is renewed.
   | { type: "confirm" }
   // The handler saves a checkpoint or progress. A claim has one such command in progress at most.

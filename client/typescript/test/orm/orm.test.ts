@@ -7,6 +7,7 @@ import { test, type TestContext } from "node:test";
 import { inspect } from "node:util";
 import { bytes } from "@queuebox/client";
 import * as qb from "@queuebox/client/sql";
+import { TestClient } from "@queuebox/client/testing";
 import { sql as drizzleSql } from "drizzle-orm";
 import { drizzle as drizzleMysql } from "drizzle-orm/mysql2";
 import { drizzle as drizzlePg } from "drizzle-orm/node-postgres";
@@ -23,18 +24,18 @@ import { DataSource } from "typeorm";
 import * as support from "./support.js";
 
 type Engine = "postgres" | "mysql";
-type Work = (tx: qb.Transaction, nest: Begin) => Promise<unknown>;
+type Work = (tx: qb.Database, nest: Begin) => Promise<unknown>;
 type Begin = (work: Work) => Promise<unknown>;
 
 interface Library {
   begin: Begin;
   /** Adapts something that is not a transaction. */
-  outside(): qb.Transaction;
+  outside(): qb.Database;
   end(): Promise<unknown>;
 }
 
 /** Nests with plain SQL, for libraries that have no nested transactions. */
-function withSavepoints(tx: qb.Transaction, work: Work): Promise<unknown> {
+function withSavepoints(tx: qb.Database, work: Work): Promise<unknown> {
   return work(tx, async (inner) => {
     await tx.run("SAVEPOINT nested", []);
     await withSavepoints(tx, inner).catch(async (error) => {
@@ -44,7 +45,7 @@ function withSavepoints(tx: qb.Transaction, work: Work): Promise<unknown> {
   });
 }
 
-async function byHand(tx: qb.Transaction, work: Work): Promise<void> {
+async function byHand(tx: qb.Database, work: Work): Promise<void> {
   await tx.run("BEGIN", []);
   await withSavepoints(tx, work).catch(async (error) => {
     await tx.run("ROLLBACK", []);
@@ -56,7 +57,7 @@ async function byHand(tx: qb.Transaction, work: Work): Promise<void> {
 /** Adapts a library whose transactions begin nested ones in the way that its root object does. */
 function nesting<Tx>(
   root: { transaction(work: (tx: Tx) => Promise<unknown>): Promise<unknown> },
-  adapt: (tx: Tx) => qb.Transaction,
+  adapt: (tx: Tx) => qb.Database,
 ): Begin {
   return (work) => root.transaction((tx) => work(adapt(tx), nesting(tx as typeof root, adapt)));
 }
@@ -67,13 +68,34 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
     return { begin: (work) => byHand(db, work), outside: () => db, end: async () => {} };
   },
 
+  async "driver's pool"(url, engine) {
+    const borrow = <C extends { release(): void }>(
+      connection: C,
+      adapt: (c: C) => qb.Database,
+      work: Work,
+    ) => byHand(adapt(connection), work).finally(() => connection.release());
+    if (engine === "mysql") {
+      const pool = mysql.createPool(url);
+      return {
+        begin: async (work) => borrow(await pool.getConnection(), qb.fromMysql2, work),
+        outside: () => qb.fromMysql2(pool),
+        end: () => pool.end(),
+      };
+    }
+    const pool = new pg.Pool({ connectionString: url });
+    return {
+      begin: async (work) => borrow(await pool.connect(), qb.fromPg, work),
+      outside: () => qb.fromPg(pool),
+      end: () => pool.end(),
+    };
+  },
+
   async "postgres.js"(url) {
     const sql = postgres(url, { onnotice() {} });
     const enter = (work: Work) => (tx: postgres.TransactionSql) =>
       work(qb.fromPostgresJs(tx), (inner): Promise<unknown> => tx.savepoint(enter(inner)));
     return {
       begin: (work) => sql.begin(enter(work)),
-      // @ts-expect-error The pool is also a type error.
       outside: () => qb.fromPostgresJs(sql),
       end: () => sql.end(),
     };
@@ -83,7 +105,6 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
     const db = knex({ client: engine === "mysql" ? "mysql2" : "pg", connection: url });
     return {
       begin: nesting<knex.Knex.Transaction>(db, (trx) => qb.fromKnex(trx, engine)),
-      // @ts-expect-error The pool is also a type error.
       outside: () => qb.fromKnex(db, engine),
       end: () => db.destroy(),
     };
@@ -100,7 +121,6 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
         db
           .transaction()
           .execute((trx) => withSavepoints(qb.fromKysely(trx, engine, kysely.sql), work)),
-      // @ts-expect-error The pool is also a type error.
       outside: () => qb.fromKysely(db, engine, kysely.sql),
       end: () => db.destroy(),
     };
@@ -113,7 +133,6 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
       type Tx = Parameters<Parameters<typeof db.transaction>[0]>[0];
       return {
         begin: nesting<Tx>(db, (tx) => qb.fromDrizzle(tx, engine, drizzleSql)),
-        // @ts-expect-error The pool is also a type error.
         outside: () => qb.fromDrizzle(db, engine, drizzleSql),
         end: () => pool.end(),
       };
@@ -123,7 +142,6 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
     type Tx = Parameters<Parameters<typeof db.transaction>[0]>[0];
     return {
       begin: nesting<Tx>(db, (tx) => qb.fromDrizzle(tx, engine, drizzleSql)),
-      // @ts-expect-error The pool is also a type error.
       outside: () => qb.fromDrizzle(db, engine, drizzleSql),
       end: () => pool.end(),
     };
@@ -135,7 +153,6 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
     type Tx = Parameters<Parameters<typeof db.transaction>[0]>[0];
     return {
       begin: nesting<Tx>(db, (tx) => qb.fromDrizzle(tx, "postgres", drizzleSql)),
-      // @ts-expect-error The pool is also a type error.
       outside: () => qb.fromDrizzle(db, "postgres", drizzleSql),
       end: () => client.end(),
     };
@@ -161,15 +178,139 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
   },
 };
 
+/** A validator must not delay the statement. */
+const anyValue = {
+  "~standard": { version: 1, vendor: "test", validate: (value: unknown) => ({ value }) },
+} as const;
+
 const wait = { waitMs: support.hang.timeoutMs };
 
+const soldOut = () => Promise.reject(new Error("sold out"));
+const select: Work = (tx) => tx.run("SELECT 1", []);
+const failInDatabase: Work = (tx) => tx.run("INSERT INTO missing VALUES (1)", []);
+
+/** Members of a Promise.all, each of which fails at another moment. */
+const failingSiblings: Work[] = [
+  soldOut,
+  failInDatabase,
+  (...tx) => select(...tx).then(() => failInDatabase(...tx)),
+];
+
+function* librariesOf(engine: Engine) {
+  for (const [name, open] of Object.entries(libraries)) {
+    if (engine === "postgres" || !name.includes("postgres.js")) yield { name, open };
+  }
+}
+
 for (const engine of ["postgres", "mysql"] as const) {
+  test(`${engine} without a server`, support.needs(engine), async (t) => {
+    const url = await support.createDatabase(engine);
+    await support.migrate(url);
+    const { sql } = await support.connectDatabase(url);
+    const incoming = engine === "postgres" ? "queuebox.incoming" : "incoming";
+    const queue = support.connect("127.0.0.1:1").client.queue("orders", { schema: anyValue });
+
+    /** Counts and deletes the committed messages. */
+    async function take(): Promise<number> {
+      const rows = (await sql(`SELECT 1 FROM ${incoming}`)) as unknown[];
+      await sql(`DELETE FROM ${incoming}`);
+      return rows.length;
+    }
+
+    for (const { name, open } of librariesOf(engine)) {
+      const { begin, outside, end } = await open(url.split("?")[0]!, engine);
+      support.cleanups.push(end);
+
+      await t.test(`${name}: a message shares the fate of its transaction`, async () => {
+        for (const enqueue of [qb.enqueueInTransaction, qb.enqueueInDatabase]) {
+          const calls: Promise<unknown>[] = [];
+          const send: Work = (tx) => {
+            const call = enqueue(tx, queue, 1);
+            calls.push(call.catch(() => {}));
+            return call;
+          };
+          const ways: Record<string, Work> = {
+            awaited: send,
+            "not awaited": async (...tx) => void send(...tx),
+            "not awaited, behind a query": async (...tx) => {
+              await select(...tx);
+              void send(...tx);
+            },
+            "beside a query": (...tx) => Promise.all([select(...tx), send(...tx)]),
+            "in a nested transaction": (_, nest) => nest(send),
+          };
+          for (const [way, work] of Object.entries(ways)) {
+            await begin(work);
+            await Promise.all(calls);
+            assert.equal(await take(), 1, `${way}, with a commit`);
+            await assert.rejects(begin((...tx) => work(...tx).then(soldOut)));
+            await Promise.all(calls);
+            assert.equal(await take(), 0, `${way}, with a rollback`);
+          }
+          for (const sibling of failingSiblings) {
+            await assert.rejects(begin((...tx) => Promise.all([send(...tx), sibling(...tx)])));
+            await Promise.all(calls);
+            assert.equal(await take(), 0, String(sibling));
+          }
+          await begin((_, nest) => nest((...tx) => send(...tx).then(soldOut)).catch(() => {}));
+          assert.equal(await take(), 0, "in a nested transaction that is rolled back");
+        }
+      });
+
+      await t.test(
+        `${name}: a call that begins during or after a rollback is refused`,
+        async () => {
+          let ended!: qb.Database;
+          let late!: Promise<unknown>;
+          const failed = begin((tx, nest) => {
+            ended = tx;
+            late = select(tx, nest).then(() => qb.enqueueInTransaction(tx, queue, 1));
+            return Promise.all([late, soldOut()]);
+          });
+          await assert.rejects(failed, /sold out/);
+          await assert.rejects(late);
+          await assert.rejects(qb.enqueueInTransaction(ended, queue, 1));
+          if (!name.startsWith("driver"))
+            await assert.rejects(qb.enqueueInDatabase(ended, queue, 1));
+          assert.equal(await take(), 0);
+        },
+      );
+
+      if (name === "Knex" || (engine === "postgres" && !/postgres\.js|Kysely/.test(name))) {
+        await t.test(`${name}: a test records only the messages that commit`, async () => {
+          const client = new TestClient();
+          const send = (data: string) => (tx: qb.Database) =>
+            qb.enqueueInTransaction(tx, client.queue("q"), data);
+          await assert.rejects(begin((_, nest) => nest(send("outer rollback")).then(soldOut)));
+          await begin(async (tx, nest) => {
+            await send("kept")(tx);
+            await assert.rejects(nest((inner) => send("inner rollback")(inner).then(soldOut)));
+          });
+          await assert.rejects(begin(soldOut));
+          assert.deepEqual(
+            client.enqueued.map(({ data }) => data),
+            ["kept"],
+          );
+          assert.equal(await take(), 0);
+        });
+      }
+
+      await t.test(`${name}: outside a transaction, a message commits at once`, async () => {
+        await qb.enqueueInDatabase(outside(), queue, 1);
+        assert.equal(await take(), 1);
+        await begin(select);
+        await qb.enqueueInDatabase(outside(), queue, 1);
+        assert.equal(await take(), 1);
+      });
+    }
+  });
+
   test(engine, support.needs(engine), async (t) => {
     const url = await support.createDatabase(engine);
     const address = await support.startServer(url);
     const { db: other, sql } = await support.connectDatabase(url);
     await sql("CREATE TABLE item (n int)");
-    const insert = (tx: qb.Transaction) => tx.run("INSERT INTO item VALUES (1)", []);
+    const insert = (tx: qb.Database) => tx.run("INSERT INTO item VALUES (1)", []);
 
     async function claimOne(options = {}) {
       const { queue } = support.connect(address, options);
@@ -178,8 +319,7 @@ for (const engine of ["postgres", "mysql"] as const) {
       return { queue, sent, job: job! };
     }
 
-    for (const [name, open] of Object.entries(libraries)) {
-      if (engine === "mysql" && name.includes("postgres.js")) continue;
+    for (const { name, open } of librariesOf(engine)) {
       const { begin, outside, end } = await open(url.split("?")[0]!, engine);
       support.cleanups.push(end);
 
@@ -225,7 +365,7 @@ for (const engine of ["postgres", "mysql"] as const) {
           const { job } = await claimOne();
           let failure: unknown;
           // Only the database knows about a completion that has not committed.
-          const completeTwice = async (tx: qb.Transaction) => {
+          const completeTwice = async (tx: qb.Database) => {
             await qb.completeInTransaction(tx, job);
             await qb.completeInTransaction(tx, job).catch((error) => {
               throw (failure = error);
@@ -261,28 +401,34 @@ for (const engine of ["postgres", "mysql"] as const) {
         assert.deepEqual(rows, engine === "postgres" ? [] : [{ n: 1 }, { n: 1 }]);
       });
 
-      await t.test(`${name}: no call outlives the rollback after a sibling fails`, async () => {
-        const { queue, job } = await claimOne();
-        const calls: Work[] = [
-          (tx) => qb.enqueueInTransaction(tx, queue, 1, { idempotencyKey: "k" }),
-          (tx) => qb.completeInTransaction(tx, job),
-        ];
-        const siblings: Work[] = [
-          () => Promise.reject(new Error("sold out")),
-          (tx) => tx.run("INSERT INTO missing VALUES (1)", []),
-        ];
-        for (const call of calls) {
-          for (const sibling of siblings) {
-            let pending: Promise<unknown> | undefined;
-            await assert.rejects(
-              begin((...tx) => Promise.all([(pending = call(...tx)), sibling(...tx)])),
-            );
-            await pending!.catch(() => {});
+      await t.test(
+        `${name}: a completion and its follow-ups share the transaction's fate`,
+        async () => {
+          const { queue, job } = await claimOne();
+          const data = [1, 2, 3];
+          for (const n of data) job.followUp(queue, n, { orderingKey: "k" });
+          let pending: Promise<unknown> | undefined;
+          const complete: Work = (tx) => (pending = qb.completeInTransaction(tx, job));
+          const late: Work = (...tx) => (pending = select(...tx).then(() => complete(...tx)));
+          for (const call of [complete, late]) {
+            for (const sibling of failingSiblings) {
+              await assert.rejects(begin((...tx) => Promise.all([call(...tx), sibling(...tx)])));
+              await pending!.catch(() => {});
+            }
           }
-        }
-        await assert.rejects(queue.state({ idempotencyKey: "k" }), { code: "NOT_FOUND" });
-        assert.equal(await job.release(), "RELEASED");
-      });
+
+          // The claim is still held, and the connection can still write.
+          await begin(async (...tx) => void complete(...tx));
+          await pending;
+          assert.equal(await job.complete(), "COMPLETED");
+          for (const n of data) {
+            const [next] = await queue.claim(wait);
+            assert.equal(next!.data, n);
+            await next!.complete();
+          }
+          assert.deepEqual(await queue.claim(), []);
+        },
+      );
 
       await t.test(`${name}: errors have a code and quote no values`, async () => {
         const { queue } = support.connect(address);
@@ -380,7 +526,7 @@ function describeSession(request: EventEmitter): void {
   request.emit("doneInProc", 1, false);
 }
 
-type Transact = (work: (tx: qb.Transaction) => Promise<unknown>) => Promise<unknown>;
+type Transact = (work: (tx: qb.Database) => Promise<unknown>) => Promise<unknown>;
 
 const login = { user: "sa", password: "unused" };
 const sqlServerLibraries: Record<string, (t: TestContext) => Promise<Transact>> = {
@@ -426,7 +572,7 @@ const sqlServerLibraries: Record<string, (t: TestContext) => Promise<Transact>> 
 
 test("a lost claim on a simulated SQL Server", async (t) => {
   const { queue } = support.connect(await support.startServer());
-  const insert = (tx: qb.Transaction) => tx.run("INSERT INTO item VALUES (1)", []);
+  const insert = (tx: qb.Database) => tx.run("INSERT INTO item VALUES (1)", []);
 
   for (const [name, open] of Object.entries(sqlServerLibraries)) {
     await t.test(name, async (t) => {
@@ -434,7 +580,7 @@ test("a lost claim on a simulated SQL Server", async (t) => {
       const transact = await open(t);
       await queue.enqueue(1);
       const [job] = await queue.claim(wait);
-      const complete = (tx: qb.Transaction) => qb.completeInTransaction(tx, job!);
+      const complete = (tx: qb.Database) => qb.completeInTransaction(tx, job!);
 
       const propagated = transact(async (tx) => {
         await insert(tx);

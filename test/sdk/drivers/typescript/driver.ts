@@ -1,5 +1,6 @@
 // The conformance driver of the TypeScript SDK. See docs/internals/sdk-conformance.md.
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { existsSync, writeSync } from "node:fs";
 import { createInterface } from "node:readline";
@@ -7,10 +8,11 @@ import { setTimeout as sleep } from "node:timers/promises";
 import * as qb from "@queuebox/client";
 import {
   completeInTransaction,
+  enqueueInDatabase,
   enqueueInTransaction,
   fromMysql2,
   fromPg,
-  type Transaction,
+  type Database,
 } from "@queuebox/client/sql";
 import * as v from "valibot";
 
@@ -48,6 +50,7 @@ interface WorkQueue extends Fields<"name" | "codec", "concurrency"> {
   settings?: object;
   tasks?: string[];
   tasks_only?: boolean;
+  task_timeouts_ms?: Record<string, number>;
 }
 
 type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "traceparent", "max"> &
@@ -58,6 +61,7 @@ type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "trac
     tracing?: boolean;
     generate_keys?: boolean;
     background?: boolean;
+    autocommit?: boolean;
     settings: object;
     key?: string;
     name: string;
@@ -75,6 +79,7 @@ type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "trac
 
 const invalidText = "bad\0\udce9";
 const claims = new Map<string, qb.Claim>();
+const ambient = new AsyncLocalStorage<unknown>();
 let client: qb.Client;
 let worker: qb.Worker;
 let database: Command["database"];
@@ -122,8 +127,8 @@ function queueOf(name: string, codec = "json", settings?: object): qb.Queue {
   return client.queue(name, { ...codecs[codec], settings: settings && settingsOf(settings) });
 }
 
-function taskOf(name: string, codec: string, message?: Message): qb.Task {
-  const queue = queueOf(name, codec);
+function taskOf(name: string, codec: string, message?: Message, settings?: object): qb.Task {
+  const queue = queueOf(name, codec, settings);
   return message?.task === undefined ? queue : queue.task(message.task);
 }
 
@@ -168,7 +173,7 @@ async function gate(path: string, ms = 10): Promise<void> {
   while (!existsSync(path)) await sleep(ms);
 }
 
-type Connection = Transaction & { query(sql: string): Promise<unknown>; end(): Promise<void> };
+type Connection = Database & { query(sql: string): Promise<unknown>; end(): Promise<void> };
 
 async function connectDatabase(): Promise<Connection> {
   const { engine, name, ...server } = database;
@@ -278,6 +283,9 @@ async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => v
       case "report_progress":
         emit("saved", await saved(job, job.reportProgress(step.text)));
         break;
+      case "set_context":
+        ambient.enterWith(step.value);
+        break;
       case "return":
         return step.value;
       case "return_large":
@@ -318,44 +326,54 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
       tracer: c.tracing ? await startTracing() : undefined,
     });
   },
-  enqueue: ({ queue, codec, message, traceparent }) =>
+  enqueue: ({ queue, codec, message, settings, traceparent }) =>
     withTrace(traceparent, () =>
-      taskOf(queue, codec, message).enqueue(dataOf(message, codec), optionsOf(message)),
+      taskOf(queue, codec, message, settings).enqueue(dataOf(message, codec), optionsOf(message)),
     ),
   async enqueue_batch({ queue, codec, messages }) {
     const batch = messages.map((m) => ({ data: dataOf(m, codec), ...optionsOf(m) }));
     return { results: await taskOf(queue, codec, messages[0]).enqueueBatch(batch) };
   },
-  enqueue_tx: ({ queue, codec, message, sql, commit, traceparent }) =>
-    withTransaction(async (db) => {
-      await db.query(sql);
+  async enqueue_tx({ queue, codec, message, settings, sql, commit, autocommit, traceparent }) {
+    const task = taskOf(queue, codec, message, settings);
+    const send = async (enqueue: typeof enqueueInTransaction, db: Connection) => {
       const { idempotencyKey } = await withTrace(traceparent, () =>
-        enqueueInTransaction(
-          db,
-          taskOf(queue, codec, message),
-          dataOf(message, codec),
-          optionsOf(message),
-        ),
+        enqueue(db, task, dataOf(message, codec), optionsOf(message)),
       );
-      await db.query(commit ? "COMMIT" : "ROLLBACK");
       return { reference: idempotencyKey };
-    }),
+    };
+    if (autocommit) {
+      const db = await connectDatabase();
+      return send(enqueueInDatabase, db).finally(() => db.end());
+    }
+    return withTransaction(async (db) => {
+      await db.query(sql);
+      const sent = await send(enqueueInTransaction, db);
+      await db.query(commit ? "COMMIT" : "ROLLBACK");
+      return sent;
+    });
+  },
   async wait(c) {
     const options = { timeoutMs: c.timeout_ms };
     return { result: resultOf(await queueOf(c.queue, c.codec).result(targetOf(c), options)) };
   },
   async state(c) {
-    const { deadReason, reasonCode, lastError, replacedBy, ...status } = await queueOf(
-      c.queue,
-      c.codec,
-    ).state(targetOf(c));
+    const status = await queueOf(c.queue, c.codec).state(targetOf(c));
     return {
-      ...status,
+      id: status.id,
+      state: status.state,
+      finished: status.finished,
+      refused: status.refused,
+      attempt: status.attempt,
+      progress: status.progress,
+      create_time_ms: status.createTime?.getTime() ?? null,
+      claim_time_ms: status.claimTime?.getTime() ?? null,
+      finish_time_ms: status.finishTime?.getTime() ?? null,
       result: resultOf(status.result),
-      dead_reason: deadReason,
-      reason_code: reasonCode,
-      last_error: lastError,
-      replaced_by: replacedBy,
+      dead_reason: status.deadReason,
+      reason_code: status.reasonCode,
+      last_error: status.lastError,
+      replaced_by: status.replacedBy,
     };
   },
   declare: (c) => queueOf(c.queue).declare(settingsOf(c.settings)),
@@ -431,13 +449,14 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
       stopTimeoutMs: c.stop_timeout_ms,
       onFailure: c.background ? onFailure : undefined,
     });
-    for (const { name, codec, concurrency, echo, settings, tasks = [], tasks_only } of c.queues) {
+    for (const { name, codec, concurrency, echo, settings, tasks = [], ...rest } of c.queues) {
       const options = { concurrency, leaseMs: c.lease_ms, timeoutMs: c.timeout_ms };
       const handler = (task?: string) => async (job: qb.Job) => {
         const emit = (event: string, fields = {}) =>
           write({ event, id: job.id, attempt: job.attempt, ...fields });
         emit("started", {
           task,
+          context: ambient.getStore() ?? null,
           group_key: job.groupKey,
           batch_key: job.batchKey,
           batch_queue: job.batchQueue,
@@ -452,9 +471,11 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
         }
       };
       const queue = queueOf(name, codec, settings);
-      if (!tasks_only) worker.handle(queue, options, handler());
-      for (const task of tasks)
-        worker.handle(queue.task(task, codecs[codec]), options, handler(task));
+      if (!rest.tasks_only) worker.handle(queue, options, handler());
+      for (const task of tasks) {
+        const timeoutMs = rest.task_timeouts_ms?.[task] ?? c.timeout_ms;
+        worker.handle(queue.task(task, codecs[codec]), { ...options, timeoutMs }, handler(task));
+      }
     }
     await (c.background ? worker.start() : worker.run());
   },
