@@ -1,4 +1,4 @@
 import { Client } from "@queuebox/client";
 
 export const client = new Client();
-export const orders = client.queue("orders");
+export const orders = client.queue("orders", { settings: { maxAttempts: 10 } });

@@ -1,7 +1,7 @@
 import express from "express";
 import { createOrder } from "./orders.js";
 
-express()
+export default express()
   .post("/orders", express.json(), async (request, response) => {
     response.status(201).json({ id: await createOrder(request.body.item) });
   })

@@ -8,11 +8,11 @@ const db = new PrismaClient({ adapter: new PrismaPg(pool), transactionOptions: {
 
 const fromPrisma = (tx) => ({
   dialect: "postgres",
-  run: (sql, values) =>
-    tx.$queryRawUnsafe(sql, ...values).catch((error) => {
-      const cause = error.meta?.driverAdapterError?.cause;
-      throw cause ? Object.assign(new Error(cause.originalMessage), { code: cause.originalCode }) : error;
-    }),
+  isOpen: () => !("$connect" in tx), // Prisma itself refuses a transaction that has ended.
+  run: (sql, values) => tx.$queryRawUnsafe(sql, ...values).catch((error) => {
+    const cause = error.meta?.driverAdapterError?.cause;
+    throw cause ? Object.assign(new Error(cause.originalMessage), { code: cause.originalCode }) : error;
+  }),
 });
 
 export const createOrder = (item) =>
