@@ -1,18 +1,21 @@
 """The django.tasks backend and its worker, on PostgreSQL."""
 
-import asyncio
 import importlib
 import json
 import os
+import sqlite3
 import subprocess
 import sys
 import threading
 import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 
 import pytest
+from asgiref.sync import async_to_sync
 from conftest import running, serve
+from django.conf import global_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
 from django.tasks import signals, task_backends
@@ -21,7 +24,7 @@ from django.test import override_settings
 from django.utils import timezone
 from test_transactions import connect, django_settings, new_database, query
 
-from queuebox import Client, QueueBoxError
+from queuebox import Client, QueueBoxError, QueueSettings
 from queuebox.django import QueueBoxBackend
 from queuebox.django._worker import create_worker
 
@@ -95,6 +98,13 @@ def finish(result):
     return result
 
 
+def first_errors(result):
+    while not result.errors:
+        time.sleep(0.01)
+        result.refresh()
+    return result.errors
+
+
 @pytest.fixture
 def events():
     """Records the status of each task signal, and the task's ID."""
@@ -131,31 +141,106 @@ def test_only_a_commit_enqueues(task, queue, events, backend):
     assert handle.attributes == {"queuebox-task": "shop.tasks.add"}
 
 
-@pytest.mark.parametrize(("outer", "inner"), [("default", "other"), ("other", "default")])
-def test_enqueue_waits_for_the_commit_of_every_database(task, queue, outer, inner):
+@pytest.fixture
+def other(task):
+    """Adds a database that QueueBox does not share."""
     connections.settings["other"] = connections.settings["default"]
-    add = task("add", backend="remote")
     with closing(connections["other"]):
-        with suppress(KeyError), transaction.atomic(outer):
-            with transaction.atomic(inner):
-                add.enqueue("rolled back")
-            raise KeyError
-        with transaction.atomic(outer), transaction.atomic(inner):
-            kept = add.enqueue("committed")
+        yield
     del connections["other"]
-    assert [handle.idempotency_key for handle in queue.claim(10)] == [kept.id]
 
 
-def test_shared_database_needs_no_server(settings, task, queue):
-    settings["TASKS"]["default"]["OPTIONS"]["client"] = {"address": "127.0.0.1:1"}
+@pytest.mark.parametrize(
+    ("backend", "outer", "inner"),
+    [("remote", "default", "other"), ("remote", "other", "default"), ("default", "other", "other")],
+)
+def test_enqueue_waits_for_the_commit_of_every_database(task, queue, other, backend, outer, inner):
+    add = task("add", backend=backend)
+    with suppress(KeyError), transaction.atomic(outer):
+        with transaction.atomic(inner):
+            add.enqueue("rolled back")
+        raise KeyError
+    with transaction.atomic(outer), transaction.atomic(inner):
+        kept = add.enqueue("committed")
+    assert [handle.idempotency_key for handle in queue.claim(10, wait=60)] == [kept.id]
+
+
+@pytest.mark.parametrize("backend", ["default", "remote"])
+def test_manual_transaction_of_another_database_is_refused(task, queue, other, backend):
+    add = task("add", backend=backend)
+    transaction.set_autocommit(False, "other")
+    connections["other"].cursor().execute("SELECT 1")
+    with pytest.raises(transaction.TransactionManagementError, match="'other'"):
+        add.enqueue("refused")
+    transaction.commit("other")
+    kept = add.enqueue("committed")
+    assert [handle.idempotency_key for handle in queue.claim(10, wait=60)] == [kept.id]
+
+
+def in_atomic(add):
     with transaction.atomic():
-        result = task("add").enqueue(1)
-    assert [h.idempotency_key for h in queue.claim(wait=60)] == [result.id]
+        add.enqueue(1)
+
+
+def after_commit(add):
+    with transaction.atomic():
+        transaction.on_commit(partial(add.enqueue, 1))
+
+
+def in_autocommit(add):
+    add.enqueue(1)
+
+
+def in_coroutine(add):
+    async_to_sync(add.aenqueue)(1)
+
+
+def in_manual_transaction(add):
+    transaction.set_autocommit(False)
+    add.enqueue("rolled back")
+    transaction.rollback()
+    add.enqueue(1)
+    transaction.commit()
+
+
+def in_other_database(add):
+    with transaction.atomic("other"):
+        add.enqueue(1)
+
+
+@pytest.mark.parametrize(
+    "way",
+    [
+        in_atomic,
+        after_commit,
+        in_autocommit,
+        in_coroutine,
+        in_manual_transaction,
+        in_other_database,
+    ],
+)
+def test_shared_database_needs_no_server(settings, task, queue, other, events, way):
+    settings["TASKS"]["default"]["OPTIONS"]["client"] = {"address": "127.0.0.1:1", "timeout": 0.1}
+    way(task("add"))
+    connections["default"].close()  # It would discard an uncommitted task.
+    [handle] = queue.claim(10, wait=60)
+    assert (handle.data["args"], handle.idempotency_key) == ([1], events[-1][1])
+
+
+def test_enqueue_checks_the_health_of_a_persistent_connection(task, queue, url):
+    connections.settings["default"].update(CONN_MAX_AGE=None, CONN_HEALTH_CHECKS=True)
+    pid = task("run_sql").call("SELECT pg_backend_pid()")
+    query(url, f"SELECT pg_terminate_backend({pid}, 60000)")
+    connections["default"].close_if_unusable_or_obsolete()  # A request starts.
+    result = task("add").enqueue(1)
+    assert [handle.idempotency_key for handle in queue.claim(wait=60)] == [result.id]
 
 
 def test_priority_and_run_after(task, queue):
     later = task("add", priority=100, run_after=timezone.now() + timedelta(hours=1)).enqueue(0)
     low, high = task("add", priority=-1).enqueue(1), task("add", priority=5).enqueue(2)
+    low.refresh()  # The server has then added the tasks to the queue.
+    high.refresh()
     handles = queue.claim() + queue.claim(10)
     assert [h.idempotency_key for h in handles] == [high.id, low.id]
     assert [task("add").get_result(r.id).status for r in (later, high)] == ["READY", "RUNNING"]
@@ -166,7 +251,7 @@ def test_results(task, queue):
         result = await task("add").aenqueue(1, b=2)
         return await task("add").aget_result(result.id)
 
-    result = asyncio.run(enqueue())
+    result = async_to_sync(enqueue)()
     with working(queue):
         assert finish(result).return_value == 3
     assert len(result.id) < 64 and result.task.queue_name == queue.name
@@ -206,21 +291,66 @@ def test_signal_reports_what_the_transaction_did(task, queue, events, name, stat
     assert [status for status, _ in events[1:]] == statuses
 
 
-@pytest.mark.parametrize("kind", ["set", "nan"])
-def test_result_that_cannot_be_stored_runs_once(task, queue, events, kind):
+def test_result_shows_attempts_times_and_the_last_error(settings, task, queue, caplog):
+    queue.declare(QueueSettings(min_backoff=3600, max_backoff=3600))
+    settings["TASKS"]["default"]["OPTIONS"]["queues"].clear()
+    with override_settings(TASKS=settings["TASKS"]):
+        failing, done = task("succeed_at").enqueue(2), task("add").enqueue(1)
+        with working(queue):
+            finish(done)
+            [error] = first_errors(failing)
+    assert (failing.status, failing.attempts, failing.finished_at) == ("READY", 1, None)
+    assert error.exception_class is KeyError and failing.last_attempted_at
+    assert (done.attempts, done.errors) == (1, []) and done.started_at <= done.finished_at
+    assert [r.levelname for r in caplog.records if r.name == "queuebox" and r.exc_info] == ["ERROR"]
+
+
+def test_refused_task_has_failed(task):
+    result = finish(task("add").enqueue("x" * (2 << 20)))
+    assert (result.status, result.attempts) == ("FAILED", 0)
+    assert "payload" in result.errors[0].traceback
+
+
+@pytest.mark.parametrize("kind", ["set", "nan", "large"])
+def test_return_value_that_cannot_be_stored_is_dropped(task, queue, events, kind):
     result = task("return_invalid").enqueue(kind)
     with working(queue):
         finish(result)
-    assert [status for status, _ in events] == ["READY", "RUNNING", "FAILED"]
-    assert queue.state(idempotency_key=result.id).reason_code == "invalid_result"
+    assert [status for status, _ in events] == ["READY", "RUNNING", "SUCCESSFUL"]
+    assert result.status == "SUCCESSFUL"
+    with pytest.raises(ValueError, match=r"dropped: .*result"):
+        _ = result.return_value
 
 
-def test_function_that_is_not_a_task_is_released(task, queue, caplog):
+def test_function_that_is_not_a_task_is_unhandled(task, queue):
     sent = queue.task("shop.tasks.not_a_task").enqueue({}, max_attempts=1)
     with working(queue):
         finish(task("add").enqueue(1))
-    assert "shop.tasks.not_a_task" in caplog.text
-    assert sent.state().state == "PENDING"
+    state = sent.state()
+    assert state.state == "PENDING" and "shop.tasks.not_a_task" in state.last_error
+
+
+@pytest.mark.parametrize("name", ["add", "add_async", "greet"])
+def test_call_from_another_release_is_unhandled(task, queue, name):
+    result = task(name).enqueue("1", gift=True)
+    with working(queue):
+        [error] = first_errors(result)
+    assert (result.status, result.attempts) == ("READY", 0)
+    assert f'"shop.tasks.{name}" does not accept' in error.traceback and "gift" in error.traceback
+
+
+def test_type_error_inside_a_task_fails_it(task, queue):
+    with working(queue):
+        assert finish(task("greet").enqueue("hi ")).return_value == "hi ann"
+        [error] = finish(task("greet").enqueue(1)).errors
+    assert error.exception_class is TypeError
+
+
+def test_task_starts_in_the_default_language_and_time_zone(task, queue):
+    defaults = [global_settings.LANGUAGE_CODE, global_settings.TIME_ZONE]
+    with working(queue):
+        for _ in range(2):
+            assert finish(task("switch_locale").enqueue()).return_value == defaults
 
 
 @pytest.mark.parametrize("max_age", [0, None])
@@ -250,6 +380,7 @@ def test_open_transaction_does_not_reach_the_next_task(task, queue, url, table):
 
 def test_tasks_return_their_connections_to_the_pool(task, queue, url, table):
     connections.settings["default"]["OPTIONS"]["pool"] = {"min_size": 1, "max_size": 1}
+    task = partial(task, backend="remote")  # The worker needs the pool's only connection.
     try:
         with working(queue):
             finish(task("leave_a_transaction_open").enqueue())
@@ -302,10 +433,51 @@ def test_invalid_settings(params, text):
         QueueBoxBackend("default", params)
 
 
-def test_command_finishes_its_task_after_sigterm(settings, task, queue, url, table):
-    command = (sys.executable, "-m", "django", "queuebox_worker", "--settings=shop.settings")
+def manage(settings, *arguments):
+    """Runs a management command in another process."""
+    command = (sys.executable, "-m", "django", *arguments, "--settings=shop.settings")
     env = os.environ | {"SHOP_SETTINGS": json.dumps(settings)}
-    with running(*command, f"--queue={queue.name}", env=env, stderr=subprocess.PIPE) as worker:
+    return running(*command, env=env, stderr=subprocess.PIPE)
+
+
+def test_tests_of_an_application_reach_no_queue(settings, url):
+    memory = {"ENGINE": "django.db.backends.sqlite3"}
+    settings["DATABASES"] = {"default": memory, "other": memory}
+    settings["TASKS"]["default"]["OPTIONS"]["queues"]["default"] = {"max_attempts": 2}
+    with manage(settings, "test", "shop.tests") as tests:
+        output = tests.stderr.read()
+        assert tests.wait() == 0 and "Ran 11 tests" in output, output
+    assert "default" not in query(url, "SELECT name FROM queuebox.queue")
+
+
+def test_existing_sqlite_file_is_shared(settings, task, queue, tmp_path):
+    path = tmp_path / "db.sqlite3"
+    with closing(sqlite3.connect(path)) as db:
+        db.execute("CREATE TABLE orders (v TEXT)")
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(path)}
+    settings["DATABASES"]["default"] = database | {"OPTIONS": {"transaction_mode": "IMMEDIATE"}}
+    connections.settings["default"] = connections.configure_settings(settings["DATABASES"])[
+        "default"
+    ]
+    connections["default"] = connections.create_connection("default")
+    with serve(f"sqlite://{path}") as address, closing(connections["default"]):
+        settings["TASKS"]["default"]["OPTIONS"]["client"] = {"address": address}
+        with working(queue):
+            assert finish(task("insert").enqueue("orders", fail_first=True)).return_value == 2
+    assert query(f"sqlite://{path}", "SELECT v FROM orders") == ["2"]
+
+
+def test_command_exits_when_its_threads_are_stuck(settings, task, queue):
+    task("hang").enqueue()
+    limits = ("--timeout=0.1", "--stop-timeout=0.2")
+    with manage(settings, "queuebox_worker", f"--queue={queue.name}", *limits) as worker:
+        output = worker.stderr.read()
+        assert worker.wait() == 1
+    assert "stuck" in output and "processes" not in output
+
+
+def test_command_finishes_its_task_after_sigterm(settings, task, queue, url, table):
+    with manage(settings, "queuebox_worker", f"--queue={queue.name}") as worker:
         other = task("from_another_backend", backend="default").enqueue()
         assert finish(other).return_value == "ran"
         with closing(connect(url)) as blocker:

@@ -1,8 +1,11 @@
 import asyncio
+import threading
+from functools import wraps
 
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 from django.tasks import task
+from django.utils import timezone, translation
 
 from queuebox.django import complete
 
@@ -27,7 +30,39 @@ def succeed_at(context, attempt):
 
 @task
 def return_invalid(kind):
-    return {"set": {1}, "nan": float("nan")}[kind]
+    return {"set": {1}, "nan": float("nan"), "large": "x" * (2 << 20)}[kind]
+
+
+def with_user(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function("ann", *args, **kwargs)
+
+    return wrapper
+
+
+@task
+@with_user
+def greet(user, greeting):
+    return greeting + user
+
+
+@task
+async def add_async(a):
+    return a
+
+
+@task
+def switch_locale():
+    before = [translation.get_language(), timezone.get_current_timezone_name()]
+    translation.activate("de")
+    timezone.activate("Asia/Tokyo")
+    return before
+
+
+@task
+def hang():
+    threading.Event().wait()
 
 
 @task

@@ -10,6 +10,6 @@ TASKS = {
     "default": {
         "BACKEND": "queuebox.django.QueueBoxBackend",
         "QUEUES": ["orders"],
-        "OPTIONS": {"database": "default", "queues": {"orders": {"max_backoff": 5}}},
+        "OPTIONS": {"database": "default", "queues": {"orders": {"max_attempts": 10, "max_backoff": 5}}},
     }
 }

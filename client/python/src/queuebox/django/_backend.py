@@ -4,10 +4,10 @@ import builtins
 import re
 import sys
 import threading
-from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
-from functools import cache, partial
+from functools import cache
 from hashlib import sha256
 from itertools import product
 from types import ModuleType
@@ -16,16 +16,19 @@ from typing import Any
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
+from django.db.transaction import TransactionManagementError
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.base import TaskError
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
+from django.utils.json import normalize_json
 from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import get_default_timezone, is_naive, make_aware, make_naive
 
-from .. import Client, EnqueueOptions, MessageState, Queue, QueueBoxError, QueueSettings
+from .. import Client, EnqueueOptions, JsonCodec, MessageState, Queue, QueueBoxError, QueueSettings
 from .._arguments import new_key
+from ._commits import AfterCommits, in_atomic, in_manual_transaction, is_manual
 
 _OPTIONS = ("client", "database", "queues")
 _STATUSES = {
@@ -40,6 +43,10 @@ _STATUSES = {
 _tasks: dict[str, Task] = {}
 _clients: list[tuple[dict[str, Any], Client]] = []
 _clients_lock = threading.Lock()
+# The tasks that tests have enqueued, by ID.
+recorded: dict[str, tuple[TaskResult, AfterCommits]] = {}
+# No server listens on this port.
+_TEST_CLIENT = {"address": "127.0.0.1:1", "timeout": 1}
 
 
 @dataclass
@@ -50,13 +57,45 @@ class Call:
     kwargs: dict[str, Any] = field(default_factory=dict)
 
 
+class _ReturnValueCodec(JsonCodec[Any]):
+    """Accepts the return values that Django's own backends accept."""
+
+    def encode(self, value: Any) -> bytes:
+        return super().encode(normalize_json(value))
+
+
+RETURN_VALUES = _ReturnValueCodec()
+
+
+@dataclass(frozen=True)
+class Dropped:
+    """Takes the place of a return value that could not be stored."""
+
+    reason: str
+
+
+class Result(TaskResult):
+    """A TaskResult that does not report a dropped return value as None."""
+
+    __slots__ = ()
+
+    @property
+    def return_value(self) -> Any:
+        value = super().return_value
+        if isinstance(value, Dropped):
+            raise ValueError(f"Task succeeded, but its return value was dropped: {value.reason}")
+        return value
+
+
 class QueueBoxBackend(BaseTaskBackend):
     """A django.tasks backend. All of its OPTIONS are optional:
 
-    - "database": the alias of the database that QueueBox shares. An enqueue in one of its
-      transactions is part of that transaction. Any other enqueue is sent after the commit.
-    - "queues": for each queue's name, the arguments of the QueueSettings that workers declare.
+    - "database": the alias of the database that QueueBox shares. Every enqueue is then a statement
+      on its connection, and needs no server. Without it, an enqueue is sent after the commit.
+    - "queues": for each queue's name, the arguments of the QueueSettings to declare.
     - "client": the arguments of Client.
+
+    Under Django's test runner, it only records tasks. See queuebox.django.testing.
     """
 
     supports_async_task = True
@@ -84,8 +123,8 @@ class QueueBoxBackend(BaseTaskBackend):
 
     @property
     def client(self) -> Client:
-        """The client, which all threads share."""
-        options = self.options.get("client", {})
+        """The client, which all threads share. In a test, it cannot reach a server."""
+        options = _TEST_CLIENT if under_test() else self.options.get("client", {})
         with _clients_lock:
             client = next((c for known, c in _clients if known == options), None)
             if not client:
@@ -111,31 +150,40 @@ class QueueBoxBackend(BaseTaskBackend):
         options = EnqueueOptions(
             idempotency_key=result.id, priority=int(task.priority), available_time=run_after
         )
+        shared = connections[self.database] if self.database else None
+        testing = under_test()
+
+        def store() -> None:
+            if testing:
+                queue._request(call, options)  # It refuses what an enqueue would refuse.
+            elif shared:
+                queue.enqueue_in(shared, call, **options)
+            else:
+                queue.enqueue(call, **options)
 
         def announce() -> None:
             task_enqueued.send(type(self), task_result=result)
 
-        def send() -> None:
-            queue.enqueue(call, **options)
+        def store_and_announce() -> None:
+            store()
             announce()
 
-        shared = connections[self.database] if self.database else None
-        atomic = [c for c in connections.all(initialized_only=True) if c.in_atomic_block]
-        if shared and shared.in_atomic_block:
-            queue.enqueue_in(shared, call, **options)
-            shared.on_commit(announce)
-        elif shared and not _autocommits(shared):  # Django has no hook for a manual commit.
-            queue.enqueue_in(shared, call, **options)
-            announce()
-        elif atomic:
-            queue._request(call, options)  # An invalid call must fail before the commit.
-            _after_commits(atomic, send)
+        if shared and (in_atomic(shared) or is_manual(shared)):
+            store()
+            commits = AfterCommits([shared], announce)
         else:
-            send()
+            others = _other_transactions()
+            if others:
+                queue._request(call, options)  # An invalid call must fail before the commit.
+            commits = AfterCommits(others, store_and_announce)
+        if testing:
+            recorded[result.id] = (result, commits)
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Reads a task's status, return value and last error. Its arguments are not returned."""
+        """Reads a task's status, attempts, times, return value and last error, but no arguments."""
+        if under_test():
+            return _recorded_result(result_id)
         match = re.fullmatch("[0-9a-f]{30}-(.*)", str(result_id))
         tasks = known_tasks()
         pair = match and next(
@@ -151,22 +199,35 @@ class QueueBoxBackend(BaseTaskBackend):
             raise
         task = tasks[pair[1]].using(queue_name=pair[0], backend=self.alias)
         result = self._result(task, result_id, _enqueued(result_id), Call())
-        update(result, status=_STATUSES[message.state], _return_value=message.result)
+        update(
+            result,
+            status=_STATUSES[message.state],
+            started_at=_local(message.claim_time),
+            last_attempted_at=_local(message.claim_time),
+            finished_at=_local(message.finish_time),
+            # Django counts attempts by this list, but the server does not return the workers.
+            worker_ids=[""] * message.attempt,
+            _return_value=message.result,
+        )
+        text = message.last_error
         if result.status == TaskResultStatus.FAILED:
-            text = message.last_error or message.reason_code or message.dead_reason
-            result.errors.append(task_error(_exception_class(text), text or message.state.value))
+            text = text or message.reason_code or message.dead_reason or message.state.value
+        if text:
+            result.errors.append(task_error(_exception_class(text), text))
+        if message.state is MessageState.COMPLETED and message.reason_code == "result_dropped":
+            update(result, _return_value=Dropped(text))
         return result
 
     def _queue(self, name: str, task: str) -> Queue[Call, Any]:
-        return self.client.queue(name, settings=self._settings.get(name)).task(task, Call)
+        declared = None if under_test() else self._settings.get(name)
+        return self.client.queue(name, settings=declared).task(task, Call, RETURN_VALUES)
 
     def _result(self, task: Task, result_id: str, enqueued: float, call: Call) -> TaskResult:
-        enqueued_at = datetime.fromtimestamp(enqueued, timezone.utc)
-        return TaskResult(
+        return Result(
             task=task,
             id=result_id,
             status=TaskResultStatus.READY,
-            enqueued_at=enqueued_at if settings.USE_TZ else make_naive(enqueued_at),
+            enqueued_at=_local(datetime.fromtimestamp(enqueued, timezone.utc)),
             started_at=None,
             finished_at=None,
             last_attempted_at=None,
@@ -176,6 +237,13 @@ class QueueBoxBackend(BaseTaskBackend):
             errors=[],
             worker_ids=[],
         )
+
+
+def under_test() -> bool:
+    """Reports whether Django's test environment, which also holds back email, is set up."""
+    # mail.outbox does not tell, because the locmem email backend creates it outside tests too.
+    utils = sys.modules.get("django.test.utils")
+    return hasattr(getattr(utils, "_TestState", None), "saved_data")
 
 
 def known_tasks() -> dict[str, Task]:
@@ -210,24 +278,30 @@ def _digest(queue: str, task: str) -> str:
     return sha256(f"{queue}\0{task}".encode()).hexdigest()[:16]
 
 
-def _autocommits(connection: Any) -> bool:
-    """Unlike get_autocommit, it does not open a connection or take one from the pool."""
-    if connection.connection is None:
-        return bool(connection.settings_dict["AUTOCOMMIT"])
-    return bool(connection.get_autocommit())
+def _other_transactions() -> list[Any]:
+    """Returns the connections whose commits an enqueue must wait for."""
+    used = connections.all(initialized_only=True)
+    for connection in used:
+        if in_manual_transaction(connection):
+            raise TransactionManagementError(
+                f"a task cannot wait for the manual commit of database {connection.alias!r}; "
+                "enqueue it after you turn autocommit back on, or use atomic() instead"
+            )
+    return [connection for connection in used if in_atomic(connection)]
 
 
-def _after_commits(atomic: list[Any], function: Callable[[], None]) -> None:
-    """Calls a function once every connection has committed, in whichever order they do."""
-    waiting = set(atomic)
+def _recorded_result(result_id: str) -> TaskResult:
+    result, commits = recorded.get(result_id, (None, None))
+    if not commits or commits.rolled_back():
+        raise TaskResultDoesNotExist(result_id)
+    return copy(result)
 
-    def committed(connection: Any) -> None:
-        waiting.remove(connection)
-        if not waiting:
-            function()
 
-    for connection in atomic:
-        connection.on_commit(partial(committed, connection))
+def _local(time: datetime | None) -> datetime | None:
+    if time is None or settings.USE_TZ:
+        return time
+    naive: datetime = make_naive(time)
+    return naive
 
 
 def _enqueued(result_id: str) -> float:

@@ -2,11 +2,11 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
-from inspect import iscoroutinefunction
-from traceback import format_exception
+from inspect import iscoroutinefunction, signature, unwrap
+from traceback import format_exception, walk_tb
 from typing import Any
 
 from asgiref.sync import async_to_sync
@@ -17,9 +17,10 @@ from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.json import normalize_json
 
-from .. import Job, Reject, Snooze, Worker
-from .._errors import describe
-from ._backend import Call, QueueBoxBackend, known_tasks, task_error, update
+from .. import Job, QueueBoxError, Reject, Snooze, Worker
+from .._codecs import encode_result
+from .._handler import Unhandled
+from ._backend import RETURN_VALUES, Call, Dropped, QueueBoxBackend, known_tasks, task_error, update
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,10 +43,9 @@ def complete(context: TaskContext, result: object = None) -> None:
             raise ImproperlyConfigured(
                 f'complete needs the option "database" in TASKS[{backend.alias!r}]'
             )
-        result = _storable(result)
         connection = connections[backend.database]
         context.job.complete_in(connection, result)
-        succeed = partial(_succeed, context.task_result, result)
+        succeed = partial(_succeed, context.task_result, normalize_json(result))
         if connection.in_atomic_block:
             connection.on_commit(succeed)
         else:
@@ -89,6 +89,11 @@ def _clean_connections() -> None:
 
 
 def _run(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> object:
+    return run_attempt(backend, start_attempt(backend, task, job), job)
+
+
+def start_attempt(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> TaskResult:
+    """Returns the result that describes the job while it runs."""
     if job.priority != task.priority and abs(job.priority) <= 100:
         task = task.using(priority=job.priority)
     result = backend._result(
@@ -98,18 +103,26 @@ def _run(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> object:
     update(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
     # Django counts attempts by this list, but the server does not return the earlier workers.
     result.worker_ids.extend([""] * (job.attempt - 1) + [backend.client._core.worker_id])
+    return result
+
+
+def run_attempt(
+    backend: QueueBoxBackend,
+    result: TaskResult,
+    job: Job[Call],
+    around: Callable[[], AbstractContextManager[None]] = nullcontext,
+) -> object:
+    """Runs the task's function inside `around`, updates `result` and sends Django's signals."""
     task_started.send_robust(type(backend), task_result=result)
-    context = [JobContext(task_result=result, job=job)] if task.takes_context else []
-    call = partial(task.func, *context, *result.args, **result.kwargs)
     final = 0 < job.max_attempts <= job.attempt
     try:
-        # async_to_sync runs the coroutine's ORM calls on this thread, whose connections are fresh.
-        value = async_to_sync(_await)(job, call) if iscoroutinefunction(task.func) else call()
+        with around():
+            value = _call(result, job)
         if not job._in_transaction:
-            job._completion(value := _storable(value))  # It refuses what Django lets pass: NaN.
-            _succeed(result, value)
+            _succeed(result, _as_stored(value))
     except BaseException as error:
-        released = isinstance(error, Snooze) or job.cancellation.cause in ("shutdown", "lost")
+        stopped = job.cancellation.cause in ("shutdown", "lost")
+        released = stopped or isinstance(error, Snooze | Unhandled)
         rejected = isinstance(error, Reject) or error is job._invalid_follow_up
         final = rejected or (final and not released)
         result.errors.append(task_error(type(error), "".join(format_exception(error))))
@@ -122,6 +135,34 @@ def _run(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> object:
             update(result, status=TaskResultStatus.READY)
         task_finished.send_robust(type(backend), task_result=result)
     return value
+
+
+def _call(result: TaskResult, job: Job[Call]) -> object:
+    task = result.task
+    context = [JobContext(task_result=result, job=job)] if task.takes_context else []
+    call = partial(task.func, *context, *result.args, **result.kwargs)
+    try:
+        # async_to_sync runs the coroutine's ORM calls on this thread, whose connections are fresh.
+        return async_to_sync(_await)(job, call) if iscoroutinefunction(task.func) else call()
+    except TypeError as error:
+        # Another release may have enqueued the call, and its workers can run it.
+        if _refused_arguments(call, error):
+            text = f'task "{task.module_path}" does not accept its arguments: {error}'
+            raise Unhandled(text) from None
+        raise
+
+
+def _refused_arguments(call: partial[Any], error: TypeError) -> bool:
+    """Reports whether the error came from the function's signature."""
+    # The signature alone does not tell, because a decorator can add or remove arguments.
+    body = getattr(unwrap(call.func), "__code__", None)
+    if any(frame.f_code is body for frame, _ in walk_tb(error.__traceback__)):
+        return False
+    try:
+        signature(call.func).bind(*call.args, **call.keywords)
+    except TypeError:
+        return True
+    return False
 
 
 def _succeed(result: TaskResult, value: object) -> None:
@@ -137,8 +178,9 @@ async def _await(job: Job[Any], call: Callable[[], Any]) -> object:
         return await task
 
 
-def _storable(value: object) -> object:
+def _as_stored(value: object) -> object:
     try:
-        return normalize_json(value)
-    except (TypeError, ValueError, RecursionError) as error:
-        raise Reject("invalid_result", f"result cannot be encoded: {describe(error)}") from None
+        encode_result(RETURN_VALUES, value)
+    except QueueBoxError as error:
+        return Dropped(str(error))
+    return normalize_json(value)

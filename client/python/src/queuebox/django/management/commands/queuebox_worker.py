@@ -7,7 +7,7 @@ from django.db import connections
 from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 
 from queuebox import QueueBoxError
-from queuebox.django._backend import QueueBoxBackend, known_tasks
+from queuebox.django._backend import QueueBoxBackend, known_tasks, under_test
 from queuebox.django._worker import create_worker
 
 
@@ -23,6 +23,8 @@ class Command(BaseCommand):
         add("--stop-timeout", type=float, default=30, help="seconds for a shutdown (default: 30)")
 
     def handle(self, *_: str, **options: Any) -> None:
+        if under_test():
+            raise CommandError("a test has no queue to serve; use queuebox.django.testing.run_task")
         alias = options["backend"]
         backend = task_backends[alias] if alias in task_backends.settings else None
         if not isinstance(backend, QueueBoxBackend):
@@ -40,6 +42,8 @@ class Command(BaseCommand):
         connections.close_all()  # This thread makes no more queries.
         limits = {name: options[name] for name in ("concurrency", "timeout", "stop_timeout")}
         try:
-            create_worker(backend, sorted(queues), **limits).run()
+            worker = create_worker(backend, sorted(queues), **limits)
+            worker._exit_if_stuck()
+            worker.run()
         except QueueBoxError as error:
             raise CommandError(error) from error

@@ -1,0 +1,75 @@
+"""Helpers for tests. Under Django's test runner, the backend records tasks and sends nothing."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import copy_context
+from itertools import islice
+
+from django.db import connections
+from django.tasks import TaskResult, task_backends
+from django.tasks.base import TASK_REFRESH_ATTRS
+from django.test import TestCase
+
+from .. import Job
+from ..testing import run_handler
+from ._backend import Call, recorded, under_test, update
+from ._worker import run_attempt, start_attempt
+
+__all__ = ["capture_tasks", "run_task"]
+
+
+@contextmanager
+def capture_tasks() -> Iterator[list[TaskResult]]:
+    """Yields a list. After the block, it has the tasks that were enqueued and not rolled back."""
+    if not under_test():
+        raise RuntimeError("capture_tasks needs Django's test runner, or setup_test_environment()")
+    results: list[TaskResult] = []
+    start = len(recorded)
+    try:
+        yield results
+    finally:
+        entries = islice(recorded.values(), start, None)
+        results.extend(result for result, commits in entries if not commits.rolled_back())
+
+
+def run_task(result: TaskResult) -> TaskResult:
+    """Runs the next attempt of a captured task on this thread. Updates `result` and returns it.
+
+    The task's on_commit hooks run too, even in a TestCase. As in a worker, an exception is logged
+    and added to `errors`, and the status is then READY.
+    """
+    backend = task_backends[result.backend]
+
+    def handle(job: Job[Call]) -> object:
+        attempt = start_attempt(backend, result.task, job)
+        attempt.errors.extend(result.errors)
+        try:
+            return run_attempt(backend, attempt, job, _running_commit_hooks)
+        finally:
+            update(result, **{name: getattr(attempt, name) for name in TASK_REFRESH_ATTRS})
+
+    copy_context().run(
+        run_handler,
+        backend._queue(result.task.queue_name, result.task.module_path),
+        handle,
+        Call(result.args, result.kwargs),
+        attempt=result.attempts + 1,
+        idempotency_key=result.id,
+        priority=int(result.task.priority),
+    )
+    return result
+
+
+@contextmanager
+def _running_commit_hooks() -> Iterator[None]:
+    """Runs the hooks that the block adds to the transactions of a TestCase, which never commit."""
+    starts = {c: len(c.run_on_commit) for c in connections.all(initialized_only=True)}
+    try:
+        with ExitStack() as stack:
+            for connection in starts:
+                capture = TestCase.captureOnCommitCallbacks(using=connection.alias, execute=True)
+                stack.enter_context(capture)
+            yield
+    finally:
+        for connection, start in starts.items():
+            del connection.run_on_commit[start:]  # An enclosing capture would run them again.
