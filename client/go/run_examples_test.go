@@ -31,13 +31,16 @@ func TestExamplesWithServer(t *testing.T) {
 	greetings = queuebox.NewQueue[string, string](client, "greetings")
 
 	mail := queuebox.NewQueue[string, string](client, "mail").WithCodec(queuebox.RawCodec{})
-	sent, err := mail.EnqueueBatch(ctx, []queuebox.Item[string]{{}, {}, {Data: `"ada@example.com"`}})
+	sent, err := mail.EnqueueBatch(ctx, make([]queuebox.Item[string], 2))
 	require.NoError(t, err)
 	handles, err := client.Claim(ctx, queuebox.ClaimOptions{Queue: "mail", Wait: queuebox.WaitForever})
 	require.NoError(t, err)
 	handle = handles[0]
 	ExampleHandle_Complete()
 	ExampleClient_Claim()
+	last, err := mail.Enqueue(ctx, `"ada@example.com"`)
+	require.NoError(t, err)
+	sent = append(sent, last)
 	Example()
 	for i, want := range []string{"paid", "", ""} {
 		result, err := mail.Wait(ctx, sent[i].Target())
