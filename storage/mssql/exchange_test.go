@@ -545,8 +545,13 @@ func TestSettle_OnTheWire(t *testing.T) {
 	token := storage.Token{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
 	settle := func(position int64, action storage.Action) storage.SettleParams {
 		return storage.SettleParams{Items: []storage.Settlement{{
-			Ref: storage.Ref{QueueID: 7, Position: position}, Token: token, Action: action, Error: "e", HasDelay: true, Result: []byte{0, 1},
+			Ref: storage.Ref{QueueID: 7, Position: position}, Token: token, Action: action, HasDelay: true, Result: []byte{0, 1},
 		}}}
+	}
+	withError := func(action storage.Action) storage.SettleParams {
+		p := settle(20, action)
+		p.Items[0].Error = "e"
+		return p
 	}
 	store, x := openScripted(t, settleResponses())
 	const withNow = ": @now datetime2(6), @list nvarchar(max)"
@@ -563,10 +568,13 @@ func TestSettle_OnTheWire(t *testing.T) {
 			"begin", "message_keys" + declaredList, "key_lock" + declaredList, "settle_lock" + declaredList, completeBatch,
 			"key_status" + declaredList, "key_heads" + declaredList, "key_promote" + withNow, "commit",
 		}},
-		{"retry", settle(20, storage.ActionRetry), []string{
+		{"complete, with an error", withError(storage.ActionComplete), []string{
+			"begin", "settle_lock" + declaredList, "settle_error" + declaredList + " + " + completeBatch, "commit",
+		}},
+		{"retry", withError(storage.ActionRetry), []string{
 			"begin", "settle_lock" + declaredList, "settle_requeue" + withNow + " + settle_history" + withNow, "commit",
 		}},
-		{"dead-letter", settle(20, storage.ActionDeadLetter), []string{
+		{"dead-letter", withError(storage.ActionDeadLetter), []string{
 			"begin", "settle_lock" + declaredList, "settle_dead" + withNow + " + settle_history" + withNow + " + message_delete" + declaredList, "commit",
 		}},
 	} {

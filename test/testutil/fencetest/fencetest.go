@@ -53,6 +53,7 @@ func SQLEngineGuards(day string) []Guard {
 		{"unclaim_lock/token_1", "unclaim", token, anyToken},
 		{"revoke_requeue/lease_.*", "revoke_read", leaseEnd, longLease},
 		{Mutants: "revoke_requeue/token_1"}, // Revoke reads the token from the row that it has locked
+		{Mutants: "settle_error/.*"},        // the settlement's own write follows in the same transaction
 	}
 }
 
