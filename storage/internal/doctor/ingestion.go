@@ -36,7 +36,8 @@ func CheckIngestion(ctx context.Context, waiting, late Count) ([]storage.Finding
 	if n > 0 {
 		return []storage.Finding{Fault(
 			fmt.Sprintf("messages from client transactions not ingested, because no server reads them: %d", n),
-			"if a server is running, it probably uses another database, so set its --storage to this one; otherwise "+MaintenanceRemedy,
+			"if a server is running and not asleep under --idle-poll-interval, it probably uses another database, "+
+				"so set its --storage to this one; otherwise "+MaintenanceRemedy,
 		)}, nil
 	}
 	n, err = stalled(ctx, late)
@@ -49,18 +50,24 @@ func CheckIngestion(ctx context.Context, waiting, late Count) ([]storage.Finding
 // stalled returns the number of rows if it does not fall for watchTime. Otherwise, and on error, it
 // returns 0.
 func stalled(ctx context.Context, count Count) (int64, error) {
-	var previous int64
-	for paused := time.Duration(0); ; paused += watchPause {
-		n, err := count()
-		if err != nil || n == 0 || n < previous {
-			return 0, err
-		}
-		if paused >= watchTime {
-			return n, nil
-		}
-		previous = n
+	previous, err := count()
+	if err != nil || previous == 0 {
+		return 0, err
+	}
+	// Counting a large backlog is slow, so a fixed number of counts could outlast checkTimeout.
+	end := time.Now().Add(watchTime)
+	for {
 		if err := retry.Sleep(ctx, watchPause); err != nil {
 			return 0, err
 		}
+		last := !time.Now().Before(end)
+		n, err := count()
+		if err != nil || n < previous {
+			return 0, err
+		}
+		if last {
+			return n, nil
+		}
+		previous = n
 	}
 }
