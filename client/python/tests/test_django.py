@@ -21,6 +21,7 @@ from django.db import connections, transaction
 from django.tasks import signals, task_backends
 from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
+from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils import timezone
 from test_transactions import connect, django_settings, new_database, query
 
@@ -305,6 +306,14 @@ def test_result_shows_attempts_times_and_the_last_error(settings, task, queue, c
     assert [r.levelname for r in caplog.records if r.name == "queuebox" and r.exc_info] == ["ERROR"]
 
 
+def test_cancelled_task_does_not_blame_an_earlier_attempt(task, queue):
+    result = task("add").enqueue(1)
+    [handle] = queue.claim(wait=60)
+    handle.retry(error="KeyError: 1", delay=3600)
+    queue.cancel(idempotency_key=result.id)
+    assert [error.traceback for error in finish(result).errors] == ["KeyError: 1", "CANCELLED"]
+
+
 def test_refused_task_has_failed(task):
     result = finish(task("add").enqueue("x" * (2 << 20)))
     assert (result.status, result.attempts) == ("FAILED", 0)
@@ -424,6 +433,7 @@ def test_threads_share_a_client(task):
         ({"QUEUES": []}, "QUEUES"),
         ({"OPTIONS": {"databse": "default"}}, "databse"),
         ({"OPTIONS": {"database": "other"}}, "other"),
+        ({"OPTIONS": {"testing": "false"}}, "testing"),
         ({"OPTIONS": {"queues": {"mail": {}}}}, "mail"),
         ({"OPTIONS": {"queues": {"default": {"retries": 1}}}}, "retries"),
     ],
@@ -446,8 +456,42 @@ def test_tests_of_an_application_reach_no_queue(settings, url):
     settings["TASKS"]["default"]["OPTIONS"]["queues"]["default"] = {"max_attempts": 2}
     with manage(settings, "test", "shop.tests") as tests:
         output = tests.stderr.read()
-        assert tests.wait() == 0 and "Ran 11 tests" in output, output
+        assert tests.wait() == 0 and "Ran 15 tests" in output, output
     assert "default" not in query(url, "SELECT name FROM queuebox.queue")
+
+
+@pytest.fixture
+def under_test(task):
+    """Does what pytest-django does for each session."""
+    setup_test_environment()
+    yield
+    teardown_test_environment()
+
+
+def test_test_can_choose_a_real_queue(settings, task, queue, under_test):
+    task("add").enqueue("recorded")
+    settings["TASKS"]["default"]["OPTIONS"]["testing"] = False
+    with override_settings(TASKS=settings["TASKS"]):
+        result = task("add").enqueue(1)
+        assert [handle.idempotency_key for handle in queue.claim(10, wait=60)] == [result.id]
+        assert task("add").get_result(result.id).status == "RUNNING"
+
+
+def test_recording_needs_no_database_access(task, under_test, monkeypatch):
+    connections["default"].ensure_connection()  # An earlier test has used the database.
+    monkeypatch.setattr(connections["default"], "ensure_connection", pytest.fail)
+    for backend in ("default", "remote"):
+        assert task("add", backend=backend).enqueue(1).status == "READY"
+
+
+def test_shell_with_the_test_environment_stores_its_tasks(settings, task, queue):
+    script = (
+        "from django.test.utils import setup_test_environment; setup_test_environment(); "
+        f"from shop.tasks import add; add.using(queue_name={queue.name!r}).enqueue(1)"
+    )
+    with manage(settings, "shell", "--command", script) as shell:
+        assert shell.wait() == 0, shell.stderr.read()
+    assert len(queue.claim(wait=10)) == 1
 
 
 def test_existing_sqlite_file_is_shared(settings, task, queue, tmp_path):

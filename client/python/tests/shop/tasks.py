@@ -1,5 +1,6 @@
 import asyncio
 import threading
+from contextlib import ExitStack
 from functools import wraps
 
 from asgiref.sync import sync_to_async
@@ -104,6 +105,14 @@ def roll_back_and_return(context):
     with transaction.atomic():
         complete(context)
         transaction.set_rollback(True)
+
+
+@task(takes_context=True)
+def complete_at_depth(context, depth):
+    with ExitStack() as stack:
+        for _ in range(depth):
+            stack.enter_context(transaction.atomic())
+        complete(context)
 
 
 @task(takes_context=True)

@@ -3,6 +3,7 @@
 from contextlib import suppress
 from functools import partial
 
+from django.core.exceptions import SynchronousOnlyOperation
 from django.core.management import CommandError, call_command
 from django.db import transaction
 from django.tasks.exceptions import TaskResultDoesNotExist
@@ -46,6 +47,20 @@ class Checks:
         self.assertEqual(tasks.insert.get_result(result.id).status, "SUCCESSFUL")
         self.assertEqual(tasks.sql("SELECT group_concat(v) FROM t"), "2")
         self.assertEqual(run_task(tasks.roll_back_and_return.enqueue()).status, "READY")
+
+    def test_completion_needs_the_outermost_block(self):
+        for depth, text in ((0, "autocommit"), (2, "savepoint")):
+            result = run_task(tasks.complete_at_depth.enqueue(depth))
+            self.assertEqual(result.status, "READY")
+            self.assertIn(text, result.errors[0].traceback)
+        with transaction.atomic():  # The test's own blocks do not count.
+            self.assertEqual(run_task(tasks.complete_at_depth.enqueue(1)).status, "SUCCESSFUL")
+
+    async def test_async_code_needs_aenqueue(self):
+        self.assertRaisesRegex(SynchronousOnlyOperation, "aenqueue", tasks.add.enqueue, 1)
+        with capture_tasks() as captured:
+            result = await tasks.add.aenqueue(1)
+        self.assertEqual(captured, [result])
 
     def test_task_leaves_the_language_of_the_test(self):
         run_task(tasks.switch_locale.enqueue())

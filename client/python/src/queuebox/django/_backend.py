@@ -22,6 +22,7 @@ from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.base import TaskError
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
+from django.utils.asyncio import async_unsafe
 from django.utils.json import normalize_json
 from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import get_default_timezone, is_naive, make_aware, make_naive
@@ -30,7 +31,7 @@ from .. import Client, EnqueueOptions, JsonCodec, MessageState, Queue, QueueBoxE
 from .._arguments import new_key
 from ._commits import AfterCommits, in_atomic, in_manual_transaction, is_manual
 
-_OPTIONS = ("client", "database", "queues")
+_OPTIONS = ("client", "database", "queues", "testing")
 _STATUSES = {
     MessageState.PENDING: TaskResultStatus.READY,
     MessageState.PROCESSING: TaskResultStatus.RUNNING,
@@ -94,8 +95,8 @@ class QueueBoxBackend(BaseTaskBackend):
       on its connection, and needs no server. Without it, an enqueue is sent after the commit.
     - "queues": for each queue's name, the arguments of the QueueSettings to declare.
     - "client": the arguments of Client.
-
-    Under Django's test runner, it only records tasks. See queuebox.django.testing.
+    - "testing": whether it only records tasks, for queuebox.django.testing. By default, it does so
+      under Django's test runner and pytest-django.
     """
 
     supports_async_task = True
@@ -113,6 +114,8 @@ class QueueBoxBackend(BaseTaskBackend):
         self.database: str | None = self.options.get("database")
         if self.database is not None and self.database not in connections:
             raise ImproperlyConfigured(f"{where} names {self.database!r}, which DATABASES lacks")
+        if not isinstance(self.options.get("testing", False), bool):  # The text "false" is true.
+            raise ImproperlyConfigured(f'{where} must set "testing" to True or False')
         declared = self.options.get("queues", {})
         if unknown := declared.keys() - self.queues:
             raise ImproperlyConfigured(f"{where} has settings for {unknown}, which QUEUES lacks")
@@ -122,9 +125,14 @@ class QueueBoxBackend(BaseTaskBackend):
             raise ImproperlyConfigured(f"{where} has invalid queue settings: {error}") from None
 
     @property
+    def testing(self) -> bool:
+        """Whether tasks are only recorded."""
+        return bool(self.options.get("testing", _under_test()))
+
+    @property
     def client(self) -> Client:
         """The client, which all threads share. In a test, it cannot reach a server."""
-        options = _TEST_CLIENT if under_test() else self.options.get("client", {})
+        options = _TEST_CLIENT if self.testing else self.options.get("client", {})
         with _clients_lock:
             client = next((c for known, c in _clients if known == options), None)
             if not client:
@@ -150,8 +158,8 @@ class QueueBoxBackend(BaseTaskBackend):
         options = EnqueueOptions(
             idempotency_key=result.id, priority=int(task.priority), available_time=run_after
         )
-        shared = connections[self.database] if self.database else None
-        testing = under_test()
+        shared = _shared_connection(self.database) if self.database else None
+        testing = self.testing
 
         def store() -> None:
             if testing:
@@ -182,7 +190,7 @@ class QueueBoxBackend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> TaskResult:
         """Reads a task's status, attempts, times, return value and last error, but no arguments."""
-        if under_test():
+        if self.testing:
             return _recorded_result(result_id)
         match = re.fullmatch("[0-9a-f]{30}-(.*)", str(result_id))
         tasks = known_tasks()
@@ -210,16 +218,18 @@ class QueueBoxBackend(BaseTaskBackend):
             _return_value=message.result,
         )
         text = message.last_error
-        if result.status == TaskResultStatus.FAILED:
+        if message.state is MessageState.DEAD:
             text = text or message.reason_code or message.dead_reason or message.state.value
         if text:
             result.errors.append(task_error(_exception_class(text), text))
+        if message.state is MessageState.CANCELLED:  # An attempt's error is not why it ended.
+            result.errors.append(task_error(Exception, message.state.value))
         if message.state is MessageState.COMPLETED and message.reason_code == "result_dropped":
             update(result, _return_value=Dropped(text))
         return result
 
     def _queue(self, name: str, task: str) -> Queue[Call, Any]:
-        declared = None if under_test() else self._settings.get(name)
+        declared = None if self.testing else self._settings.get(name)
         return self.client.queue(name, settings=declared).task(task, Call, RETURN_VALUES)
 
     def _result(self, task: Task, result_id: str, enqueued: float, call: Call) -> TaskResult:
@@ -239,8 +249,11 @@ class QueueBoxBackend(BaseTaskBackend):
         )
 
 
-def under_test() -> bool:
-    """Reports whether Django's test environment, which also holds back email, is set up."""
+def _under_test() -> bool:
+    """Reports whether a test runner has set up Django's test environment."""
+    # A shell or script may set it up just to use the test client, and then writes real rows.
+    if "django.test.runner" not in sys.modules and "pytest" not in sys.modules:
+        return False
     # mail.outbox does not tell, because the locmem email backend creates it outside tests too.
     utils = sys.modules.get("django.test.utils")
     return hasattr(getattr(utils, "_TestState", None), "saved_data")
@@ -276,6 +289,12 @@ def _discover() -> None:
 def _digest(queue: str, task: str) -> str:
     """Identifies a queue and task in a result's ID, because the server returns neither."""
     return sha256(f"{queue}\0{task}".encode()).hexdigest()[:16]
+
+
+def _shared_connection(alias: str) -> Any:
+    """Returns the connection. Like a query, it fails on an event loop, and does so in tests too."""
+    refusal = "An enqueue uses the shared database, so async code must await aenqueue() instead."
+    return async_unsafe(refusal)(connections.__getitem__)(alias)
 
 
 def _other_transactions() -> list[Any]:

@@ -40,7 +40,7 @@ def is_manual(connection: Any) -> bool:
         return not connection.commit_on_exit
     if connection.connection is None:
         return not connection.settings_dict["AUTOCOMMIT"]
-    return not connection.get_autocommit()
+    return not connection.autocommit  # pytest-django counts get_autocommit as database access.
 
 
 def in_manual_transaction(connection: Any) -> bool:

@@ -19,8 +19,11 @@ from django.utils.json import normalize_json
 
 from .. import Job, QueueBoxError, Reject, Snooze, Worker
 from .._codecs import encode_result
+from .._errors import invalid
 from .._handler import Unhandled
+from .._transactions import _AUTOCOMMIT, _SAVEPOINT
 from ._backend import RETURN_VALUES, Call, Dropped, QueueBoxBackend, known_tasks, task_error, update
+from ._commits import is_manual
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,12 +47,25 @@ def complete(context: TaskContext, result: object = None) -> None:
                 f'complete needs the option "database" in TASKS[{backend.alias!r}]'
             )
         connection = connections[backend.database]
+        if backend.testing:
+            _require_outermost_transaction(connection)
         context.job.complete_in(connection, result)
         succeed = partial(_succeed, context.task_result, normalize_json(result))
         if connection.in_atomic_block:
             connection.on_commit(succeed)
         else:
             succeed()  # Django has no hook for a manual commit.
+
+
+def _require_outermost_transaction(connection: Any) -> None:
+    """Refuses in a test, which runs no statement, what a worker would refuse."""
+    blocks = [block for block in connection.atomic_blocks if not block._from_testcase]
+    if not is_manual(connection):
+        if not blocks:
+            raise invalid("connection", _AUTOCOMMIT)
+        del blocks[0]  # It is the transaction.
+    if any(block.savepoint for block in blocks):
+        raise invalid("connection", _SAVEPOINT)
 
 
 def create_worker(

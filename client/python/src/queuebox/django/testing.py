@@ -1,9 +1,10 @@
-"""Helpers for tests. Under Django's test runner, the backend records tasks and sends nothing."""
+"""Helpers for tests. In a test, the backend records tasks and sends nothing."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import copy_context
 from itertools import islice
+from unittest.mock import patch
 
 from django.db import connections
 from django.tasks import TaskResult, task_backends
@@ -12,7 +13,7 @@ from django.test import TestCase
 
 from .. import Job
 from ..testing import run_handler
-from ._backend import Call, recorded, under_test, update
+from ._backend import Call, recorded, update
 from ._worker import run_attempt, start_attempt
 
 __all__ = ["capture_tasks", "run_task"]
@@ -21,8 +22,11 @@ __all__ = ["capture_tasks", "run_task"]
 @contextmanager
 def capture_tasks() -> Iterator[list[TaskResult]]:
     """Yields a list. After the block, it has the tasks that were enqueued and not rolled back."""
-    if not under_test():
-        raise RuntimeError("capture_tasks needs Django's test runner, or setup_test_environment()")
+    if not any(getattr(backend, "testing", False) for backend in task_backends.all()):
+        raise RuntimeError(
+            "capture_tasks needs a QueueBoxBackend under Django's test runner or pytest-django, "
+            'or one whose option "testing" is True'
+        )
     results: list[TaskResult] = []
     start = len(recorded)
     try:
@@ -69,6 +73,8 @@ def _running_commit_hooks() -> Iterator[None]:
             for connection in starts:
                 capture = TestCase.captureOnCommitCallbacks(using=connection.alias, execute=True)
                 stack.enter_context(capture)
+                for block in connection.atomic_blocks:  # A worker would not be in any of them.
+                    stack.enter_context(patch.object(block, "_from_testcase", True))
             yield
     finally:
         for connection, start in starts.items():

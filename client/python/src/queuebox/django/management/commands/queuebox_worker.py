@@ -7,7 +7,7 @@ from django.db import connections
 from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 
 from queuebox import QueueBoxError
-from queuebox.django._backend import QueueBoxBackend, known_tasks, under_test
+from queuebox.django._backend import QueueBoxBackend, known_tasks
 from queuebox.django._worker import create_worker
 
 
@@ -23,12 +23,15 @@ class Command(BaseCommand):
         add("--stop-timeout", type=float, default=30, help="seconds for a shutdown (default: 30)")
 
     def handle(self, *_: str, **options: Any) -> None:
-        if under_test():
-            raise CommandError("a test has no queue to serve; use queuebox.django.testing.run_task")
         alias = options["backend"]
         backend = task_backends[alias] if alias in task_backends.settings else None
         if not isinstance(backend, QueueBoxBackend):
             raise CommandError(f"TASKS[{alias!r}] must use queuebox.django.QueueBoxBackend")
+        if backend.testing:
+            raise CommandError(
+                f"TASKS[{alias!r}] only records tasks; use queuebox.django.testing.run_task, "
+                'or set its option "testing" to False'
+            )
         queues = set(options["queue"] or backend.queues)
         if unknown := queues - backend.queues:
             raise CommandError(f"the QUEUES of TASKS[{alias!r}] lack {', '.join(sorted(unknown))}")
