@@ -9,6 +9,7 @@ import uuid
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from datetime import datetime, timedelta, timezone
 from functools import cache
+from itertools import product
 from urllib.parse import unquote, urlsplit
 
 import asyncpg
@@ -21,7 +22,12 @@ import pytest
 import sqlalchemy.orm
 from conftest import serve
 from opentelemetry.sdk.trace import TracerProvider
-from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, create_async_engine
+from sqlalchemy.ext.asyncio import (
+    AsyncSession,
+    async_scoped_session,
+    async_sessionmaker,
+    create_async_engine,
+)
 
 from queuebox import AsyncClient, ClaimLostError, Client, MessageFailedError, QueueBoxError, Worker
 from queuebox.testing import record_enqueues, run_handler
@@ -574,6 +580,90 @@ def test_task_that_starts_after_its_transaction_stores_nothing(url, queue, kind)
 
     reference = asyncio.run(main())
     assert [h.idempotency_key for h in queue.claim(10, wait=60)] == [reference]
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+def test_task_that_starts_after_its_psycopg_savepoint_stores_nothing(url, queue):
+    async def main():
+        async with await psycopg.AsyncConnection.connect(url) as db, db.transaction():
+            async with db.transaction():
+                task = asyncio.create_task(AsyncClient().queue(queue.name).enqueue_in(db, 1))
+                raise psycopg.Rollback
+            with pytest.raises(QueueBoxError, match="has ended"):
+                await task
+
+    asyncio.run(main())
+
+
+def async_engine(url, driver):
+    address = urlsplit(url)._replace(scheme=driver, query="").geturl()
+    return create_async_engine(address, pool_size=1, max_overflow=0)
+
+
+ASYNC_DRIVERS = [
+    ("postgres", "postgresql+asyncpg"),
+    ("postgres", "postgresql+psycopg"),
+    ("mysql", "mysql+asyncmy"),
+]
+
+
+@pytest.mark.parametrize(("engine", "driver"), ASYNC_DRIVERS)
+@pytest.mark.parametrize("kind", ["session", "connection"])
+def test_task_shares_the_fate_of_its_sqlalchemy_transaction(url, queue, table, driver, kind):
+    alchemy, row = async_engine(url, driver), mapped(table)
+    begin = async_sessionmaker(alchemy).begin if kind == "session" else alchemy.begin
+    producer, committed = AsyncClient().queue(queue.name), []
+
+    async def transact(name, commit, turns):
+        with suppress(KeyError):
+            async with begin() as db:
+                if turns:
+                    await db.execute(sqlalchemy.text("SELECT 1"))
+                if kind == "session":
+                    db.add(row(v=name))
+                calls = [producer.enqueue_in(db, 1, idempotency_key=name + n) for n in "ab"]
+                tasks = [asyncio.create_task(call) for call in calls]
+                for _ in range(turns):  # The transaction ends at another step of the call.
+                    await asyncio.sleep(0)
+                if not commit:
+                    raise KeyError
+        await asyncio.gather(*tasks, return_exceptions=not commit)
+
+    async def main():
+        for turns in range(6):
+            await transact(f"rolled back {turns}", False, turns)
+            await transact(f"committed {turns}", True, turns)
+            committed.append(f"committed {turns}")
+        await alchemy.dispose()
+
+    asyncio.run(main())
+    for turns, n in product(range(6), "ab"):
+        assert queue.state(idempotency_key=f"committed {turns}{n}").state == "PENDING"
+        with pytest.raises(QueueBoxError) as caught:
+            queue.state(idempotency_key=f"rolled back {turns}{n}")
+        assert caught.value.reason == "MESSAGE_NOT_FOUND"
+    if kind == "session":
+        assert sorted(query(url, f"SELECT v FROM {table}")) == committed
+
+
+@pytest.mark.parametrize(("engine", "driver"), ASYNC_DRIVERS[:1])
+@pytest.mark.parametrize("start", [asyncio.create_task, sqlalchemy.util.await_only])
+def test_async_session_enqueues_after_its_commit(url, queue, driver, start):
+    alchemy, started = async_engine(url, driver), []
+
+    async def main():
+        async with async_sessionmaker(alchemy).begin() as session:
+
+            @sqlalchemy.event.listens_for(session.sync_session, "after_commit")
+            def enqueue(_):
+                started.append(start(AsyncClient().queue(queue.name).enqueue_in(session, 1)))
+
+            await session.execute(sqlalchemy.text("SELECT 1"))
+        reference = await started[0] if start is asyncio.create_task else started[0]
+        await alchemy.dispose()
+        return reference
+
+    assert queue.state(idempotency_key=asyncio.run(main())).state == "PENDING"
 
 
 @pytest.mark.parametrize("transaction", [alchemy_connection, alchemy_session, django_atomic])

@@ -7,7 +7,14 @@ from contextlib import closing, contextmanager, nullcontext, suppress
 from typing import Any
 
 from ._errors import claim_lost, invalid
-from ._pinning import CheckedPsycopg, Pinned, is_instance
+from ._pinning import (
+    CheckedPsycopg,
+    Pinned,
+    PinnedSqlAlchemy,
+    current_transaction,
+    has_committed,
+    is_instance,
+)
 from ._statements import LOST, Dialect, Statement, Work, add_remedy, convert_error
 
 # The dialect and placeholder of each driver, by package name.
@@ -69,9 +76,8 @@ def _execute_in_session(session: Any, work: Work) -> None:
         if not getattr(session, "_flushing", False):  # The caller may be a listener of the flush.
             session.flush()
 
-    transaction = session.get_nested_transaction() or session.get_transaction()
-    committed = transaction and not transaction.is_active and transaction._state.name == "COMMITTED"
-    if work.completion or not committed:
+    transaction = current_transaction(session)
+    if work.completion or not has_committed(transaction):
         _execute(session.connection(), work, flush)
     elif transaction.nested:  # after_commit also follows the release of a savepoint.
         _execute(transaction.parent.connection(None), work)
@@ -143,12 +149,13 @@ def rollback_later(connection: Any) -> Callable[[], None]:
 
 
 async def execute_async(pinned: Any, work: Work) -> None:
-    """Does the work with asyncpg, psycopg or SQLAlchemy. The first argument is a Pinned."""
+    """Does the work with asyncpg, psycopg or SQLAlchemy. See `pins_transaction`."""
+    if isinstance(pinned, PinnedSqlAlchemy):
+        await pinned.run(lambda target: execute(target, work))
+        return
     pinned.check()
     connection = pinned.connection
-    if is_instance(connection, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection"):
-        await connection.run_sync(execute, work)
-    elif is_instance(connection, "sqlalchemy.ext.asyncio", "AsyncEngine"):
+    if is_instance(connection, "sqlalchemy.ext.asyncio", "AsyncEngine"):
         from sqlalchemy.util import greenlet_spawn
 
         await greenlet_spawn(execute, connection.sync_engine, work)
