@@ -68,6 +68,15 @@ async def hang(job):
     ThreadPoolExecutor().submit(time.sleep, 600).result()
 
 
+terminated_worker = AsyncWorker(client, stop_timeout=0.05)
+
+
+@terminated_worker.handler(queue)
+async def hang_after_sigterm(job):
+    signal.raise_signal(signal.SIGTERM)
+    await hang(job)
+
+
 def swap(job):
     previous = tenant.get()
     tenant.set(job.data)

@@ -231,6 +231,24 @@ def test_helper_reports_a_dropped_result():
     assert run.follow_ups == [Recorded("offline", 2)]
 
 
+def test_handler_whose_work_has_not_run_does_not_complete():
+    async def work(job):
+        pass
+
+    async def forgets_await(job):
+        return work(job)
+
+    def generator(job):
+        yield
+
+    for handler in (lambda job: work(job), forgets_await):
+        run = run_handler(offline, handler, 1)
+        assert run.outcome == "retry"
+        assert "coroutine" in run.error
+    with pytest.raises(QueueBoxError, match="generator"):
+        run_handler(offline, generator, 1)
+
+
 def test_recording_client_reaches_no_server(client, queue):
     sent = queue.enqueue(1)
     declared = client.queue(queue.name, settings=QueueSettings(max_attempts=1))
@@ -268,6 +286,14 @@ def test_command_exits_when_its_worker_is_stuck(queue, monkeypatch, worker):
     run = python("-m", "queuebox", f"app:{worker}")
     assert run.returncode == 1
     assert re.search(f"ERROR the worker is stuck.*{sent.id}", run.stderr)
+
+
+def test_command_exits_when_its_worker_is_stuck_during_shutdown(queue, monkeypatch):
+    monkeypatch.setenv("QUEUE", queue.name)
+    queue.enqueue(1)
+    run = python("-m", "queuebox", "app:terminated_worker")
+    assert run.returncode == 1
+    assert "the worker is stuck" in run.stderr
 
 
 def test_claim_that_ended_in_transit_does_not_start(client, queue, monkeypatch):

@@ -85,6 +85,8 @@ class Handler:
         self._middleware: Sequence[Callable[[Job[Any]], Any]] = middleware
         candidates = (function, inspect.unwrap(function), type(function).__call__)
         self.is_async = any(map(inspect.iscoroutinefunction, candidates))
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise invalid("handler", "must not be a generator, because calling one runs nothing")
         if not self.is_async and any(
             inspect.isasyncgenfunction(inspect.unwrap(m)) for m in middleware
         ):
@@ -169,6 +171,9 @@ def _prepare(job: Job[Any]) -> None:
 
 
 def _returned(job: Job[Any], result: object) -> Outcome:
+    if inspect.iscoroutine(result):  # Its work has not run, so it is not a result to drop.
+        result.close()
+        raise TypeError("the handler returned a coroutine; await it in an `async def` handler")
     if job._in_transaction:
         # Only the database knows whether the transaction committed. If it did, the server refuses
         # this Retry. Complete would be wrong, because it would also succeed after a rollback.

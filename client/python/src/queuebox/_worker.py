@@ -161,10 +161,12 @@ class BaseWorker:
         self._owns_process = True
 
     def _on_stuck(self, error: QueueBoxError) -> None:
-        if self._owns_process and self._done and not self._stopping.is_set():
+        if not self._owns_process or not self._done:
+            return
+        if not self._stopping.is_set():
             self._fail(error)
             self._stopping.set()
-            start_thread("exit", partial(_force_exit, self._done))
+        start_thread("exit", partial(_force_exit, self._done))
 
     def _fail(self, error: QueueBoxError) -> None:
         self._failure = error
