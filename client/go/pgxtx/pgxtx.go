@@ -42,6 +42,7 @@ type options struct {
 	result []byte
 	schema clienttx.Schema
 	tracer queuebox.Tracer
+	tasks  []string
 }
 
 // WithTxOptions configures the transaction of a settlement. All isolation levels are supported.
@@ -52,6 +53,12 @@ func WithResult(result []byte) Option { return func(s *options) { s.result = res
 
 // WithSchema names the schema that contains QueueBox's tables. The default is "queuebox".
 func WithSchema(name string) Option { return func(s *options) { s.schema.Name = name } }
+
+// WithTasks names the tasks that the handler of [RunRowLock] or [RunAdvisoryLock] receives, besides
+// the messages without a task. [queuebox.AnyTask] stands for all. See [queuebox.Message.Task].
+func WithTasks(names ...string) Option {
+	return func(s *options) { s.tasks = append(s.tasks, names...) }
+}
 
 // WithTracer makes [Enqueue] start a span and store its trace context in the message. A typed
 // queue or a settlement uses the tracer of its client instead.

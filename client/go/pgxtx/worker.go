@@ -26,12 +26,12 @@ import (
 // [queuebox.ErrClaimLost]. RunRowLock uses the fields Queue, Concurrency, HandlerTimeout,
 // StopTimeout, WorkerID and Logger of config. See docs/concepts/claim-forms.md for the trade-offs.
 //
-// The handler receives the messages of every task; see [queuebox.Message.Task]. The only option
-// that applies is [WithSchema].
+// The options that apply are [WithSchema] and [WithTasks]. A message of any other task is retried
+// with an error that names the task.
 func RunRowLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, config queuebox.WorkerConfig,
 	handler func(ctx context.Context, tx pgx.Tx, m *queuebox.Message) error, opts ...Option,
 ) error {
-	w := clienttx.Worker{Client: c, Config: config, PoolSize: int(pool.Stat().MaxConns()), SchemaName: optionsOf(opts).schema.Name}
+	w := optionsOf(opts).worker(c, config, int(pool.Stat().MaxConns()))
 	return w.RunRowLock(ctx, func(m *queuebox.Message) clienttx.DB {
 		work := func(ctx context.Context, tx pgx.Tx) error { return handler(ctx, tx, m) }
 		return &database{db: pool, work: work, options: pgx.TxOptions{IsoLevel: pgx.ReadCommitted}}
@@ -53,13 +53,13 @@ func RunRowLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, con
 // It returns an error at once if the pool is no larger than config.Concurrency or connects through
 // a transaction-mode pooler. See docs/concepts/claim-forms.md for the trade-offs.
 //
-// The handler receives the messages of every task; see [queuebox.Message.Task]. The only option
-// that applies is [WithSchema].
+// The options that apply are [WithSchema] and [WithTasks]. A message of any other task returns to
+// the queue, as described at [queuebox.NewTask].
 func RunAdvisoryLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, config queuebox.WorkerConfig,
 	key func(*queuebox.Message) string, handler func(ctx context.Context, h *queuebox.Handle) (Work, error), opts ...Option,
 ) error {
 	w := clienttx.AdvisoryWorker[Work]{
-		Worker: clienttx.Worker{Client: c, Config: config, PoolSize: int(pool.Stat().MaxConns()), SchemaName: optionsOf(opts).schema.Name},
+		Worker: optionsOf(opts).worker(c, config, int(pool.Stat().MaxConns())),
 		Key:    key, Handler: handler,
 		Connect: func(ctx context.Context) (clienttx.Session[Work], error) {
 			conn, err := pool.Acquire(ctx)
@@ -67,6 +67,10 @@ func RunAdvisoryLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client
 		},
 	}
 	return w.Run(ctx)
+}
+
+func (o options) worker(c *queuebox.Client, config queuebox.WorkerConfig, poolSize int) clienttx.Worker {
+	return clienttx.Worker{Client: c, Config: config, PoolSize: poolSize, SchemaName: o.schema.Name, Tasks: o.tasks}
 }
 
 // session implements clienttx.Session with pgx.

@@ -43,6 +43,7 @@ type options struct {
 	result []byte
 	schema clienttx.Schema
 	tracer queuebox.Tracer
+	tasks  []string
 }
 
 // WithTxOptions configures the transaction of a settlement. All isolation levels are supported.
@@ -58,6 +59,12 @@ func WithSchema(name string) Option { return func(s *options) { s.schema.Name = 
 // WithDialect sets the dialect of a settlement. It is needed only if [DialectOf] does not recognize
 // the driver, for example because a tracing library wraps it.
 func WithDialect(d Dialect) Option { return func(s *options) { s.schema.Dialect = string(d) } }
+
+// WithTasks names the tasks that the handler of [RunRowLock] or [RunAdvisoryLock] receives, besides
+// the messages without a task. [queuebox.AnyTask] stands for all. See [queuebox.Message.Task].
+func WithTasks(names ...string) Option {
+	return func(s *options) { s.tasks = append(s.tasks, names...) }
+}
 
 // WithTracer makes [Enqueue] start a span and store its trace context in the message. A typed
 // queue or a settlement uses the tracer of its client instead.
@@ -120,14 +127,18 @@ func Enqueue(ctx context.Context, tx Tx, d Dialect, queue string, m queuebox.New
 }
 
 // Wrap adapts tx for [queuebox.Queue.EnqueueTx] and [queuebox.EnqueueTx]. Each message takes one
-// statement. On a *sql.DB, the messages of one call share a transaction.
+// statement. On a *sql.DB, the messages of one call share a transaction. A *sql.Conn takes only one
+// message per call, because a failure could leave some of them committed.
 func Wrap(tx Tx, d Dialect, opts ...Option) queuebox.Tx {
 	schema := clienttx.Schema{Dialect: string(d), Name: optionsOf(opts).schema.Name}
 	return clienttx.Outbox{Schema: schema, Execute: func(ctx context.Context, statements []clienttx.Statement) error {
-		if db, ok := tx.(pool); ok && len(statements) > 1 {
+		if _, open := tx.(interface{ Rollback() error }); open || len(statements) <= 1 {
+			return execute(ctx, tx, statements)
+		}
+		if db, ok := tx.(pool); ok {
 			return executeAtomically(ctx, db, statements)
 		}
-		return execute(ctx, tx, statements)
+		return queuebox.InvalidArgument("enqueue", "tx", "cannot commit several messages together; pass a transaction or a *sql.DB")
 	}}
 }
 

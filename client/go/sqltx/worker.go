@@ -27,12 +27,12 @@ import (
 // [queuebox.ErrClaimLost]. RunRowLock uses the fields Queue, Concurrency, HandlerTimeout,
 // StopTimeout, WorkerID and Logger of config. See docs/concepts/claim-forms.md for the trade-offs.
 //
-// The handler receives the messages of every task; see [queuebox.Message.Task]. The only option
-// that applies is [WithSchema].
+// The options that apply are [WithSchema] and [WithTasks]. A message of any other task is retried
+// with an error that names the task.
 func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queuebox.WorkerConfig,
 	handler func(ctx context.Context, tx *sql.Tx, m *queuebox.Message) error, opts ...Option,
 ) error {
-	w := clienttx.Worker{Client: c, Config: config, PoolSize: db.Stats().MaxOpenConnections, SchemaName: optionsOf(opts).schema.Name}
+	w := optionsOf(opts).worker(c, config, db.Stats().MaxOpenConnections)
 	return w.RunRowLock(ctx, func(m *queuebox.Message) clienttx.DB {
 		work := func(ctx context.Context, tx *sql.Tx) error { return handler(ctx, tx, m) }
 		return &database[*sql.Tx]{begin: db.BeginTx, work: work, options: &sql.TxOptions{Isolation: sql.LevelReadCommitted}}
@@ -56,13 +56,13 @@ func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queu
 // connection. On SQL Server, RunAdvisoryLock returns [queuebox.ErrUnimplemented]. See
 // docs/concepts/claim-forms.md for the trade-offs.
 //
-// The handler receives the messages of every task; see [queuebox.Message.Task]. The only option
-// that applies is [WithSchema].
+// The options that apply are [WithSchema] and [WithTasks]. A message of any other task returns to
+// the queue, as described at [queuebox.NewTask].
 func RunAdvisoryLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queuebox.WorkerConfig,
 	key func(*queuebox.Message) string, handler func(ctx context.Context, h *queuebox.Handle) (Work, error), opts ...Option,
 ) error {
 	w := clienttx.AdvisoryWorker[Work]{
-		Worker: clienttx.Worker{Client: c, Config: config, PoolSize: db.Stats().MaxOpenConnections, SchemaName: optionsOf(opts).schema.Name},
+		Worker: optionsOf(opts).worker(c, config, db.Stats().MaxOpenConnections),
 		Key:    key, Handler: handler,
 		Connect: func(ctx context.Context) (clienttx.Session[Work], error) {
 			conn, err := db.Conn(ctx)
@@ -70,6 +70,10 @@ func RunAdvisoryLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config
 		},
 	}
 	return w.Run(ctx)
+}
+
+func (o options) worker(c *queuebox.Client, config queuebox.WorkerConfig, poolSize int) clienttx.Worker {
+	return clienttx.Worker{Client: c, Config: config, PoolSize: poolSize, SchemaName: o.schema.Name, Tasks: o.tasks}
 }
 
 // session implements clienttx.Session with database/sql.

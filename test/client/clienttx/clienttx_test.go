@@ -66,6 +66,9 @@ type (
 	advisoryHandler func(context.Context, *queuebox.Message) (string, error)
 )
 
+// knownTask is the only task that the row-lock and advisory-lock workers of the tests handle.
+const knownTask = "known"
+
 // payloadKey is the advisory key function of the tests.
 func payloadKey(m *queuebox.Message) string { return string(m.Payload) }
 
@@ -114,13 +117,13 @@ func pgxHelper(t *testing.T, databaseURL string) helper {
 		rowLock: func(ctx context.Context, c *queuebox.Client, config queuebox.WorkerConfig, handler rowLockHandler) error {
 			return pgxtx.RunRowLock(ctx, pool, c, config, func(ctx context.Context, tx pgx.Tx, m *queuebox.Message) error {
 				return handler(ctx, pgxTx{tx}, m)
-			})
+			}, pgxtx.WithTasks(knownTask))
 		},
 		advisoryLock: func(ctx context.Context, c *queuebox.Client, config queuebox.WorkerConfig, handler advisoryHandler) error {
 			return pgxtx.RunAdvisoryLock(ctx, pool, c, config, payloadKey, func(ctx context.Context, h *queuebox.Handle) (pgxtx.Work, error) {
 				text, err := handler(ctx, h.Message())
 				return func(ctx context.Context, tx pgx.Tx) error { return pgxTx{tx}.exec(ctx, text) }, err
-			})
+			}, pgxtx.WithTasks(knownTask))
 		},
 		settle: func(ctx context.Context, h *queuebox.Handle, a action, work func(context.Context, tx) error) (queuebox.Settled, error) {
 			f := func(ctx context.Context, tx pgx.Tx) error { return work(ctx, pgxTx{tx}) }
@@ -186,13 +189,13 @@ func helperOn(driver string, db *sql.DB) helper {
 		rowLock: func(ctx context.Context, c *queuebox.Client, config queuebox.WorkerConfig, handler rowLockHandler) error {
 			return sqltx.RunRowLock(ctx, db, c, config, func(ctx context.Context, tx *sql.Tx, m *queuebox.Message) error {
 				return handler(ctx, sqlTx{tx}, m)
-			})
+			}, sqltx.WithTasks(knownTask))
 		},
 		advisoryLock: func(ctx context.Context, c *queuebox.Client, config queuebox.WorkerConfig, handler advisoryHandler) error {
 			return sqltx.RunAdvisoryLock(ctx, db, c, config, payloadKey, func(ctx context.Context, h *queuebox.Handle) (sqltx.Work, error) {
 				text, err := handler(ctx, h.Message())
 				return func(ctx context.Context, tx *sql.Tx) error { return sqlTx{tx}.exec(ctx, text) }, err
-			})
+			}, sqltx.WithTasks(knownTask))
 		},
 		settle: func(ctx context.Context, h *queuebox.Handle, a action, work func(context.Context, tx) error) (queuebox.Settled, error) {
 			f := func(ctx context.Context, tx *sql.Tx) error { return work(ctx, sqlTx{tx}) }

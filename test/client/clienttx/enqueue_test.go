@@ -236,3 +236,11 @@ func TestDialectOfRecognizesTheDrivers(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, sqltx.SQLite, got)
 }
+
+func TestK14SeveralMessagesNeedATransactionOrAPool(t *testing.T) {
+	conn, err := applicationDB(t).Conn(t.Context())
+	require.NoError(t, err)
+	defer func() { _ = conn.Close() }()
+	_, err = queuebox.EnqueueTx(t.Context(), sqltx.Wrap(conn, sqltx.SQLite), nil, "q", queuebox.NewMessage{}, queuebox.NewMessage{})
+	require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
+}

@@ -47,9 +47,11 @@ func TestCF1_CF2_CF4_CF5_CF6_CF7_ClaimForms(t *testing.T) {
 		}
 		run("CF4_CF5_equal_keys_do_not_overlap", equalKeys)
 		run("CF4_busy_key_backs_off", busyKey)
+		run("K15_advisory_lock_handler_receives_only_its_tasks", advisoryTasks)
 		if w.name == "sqltx/sqlite" {
 			return
 		}
+		run("K15_row_lock_handler_receives_only_its_tasks", rowLockTasks)
 		run("CF1_writes_commit_with_the_outcome", rowLockOutcomes)
 		run("CF3_repeated_transaction_failure_counts_an_attempt", rowLockAborts)
 		run("CF1_handler_that_ends_the_transaction_repeats_no_writes", rowLockEndings)
@@ -651,4 +653,41 @@ func openSessions(t *testing.T, pooler string, n int) {
 	for _, tx := range txs {
 		require.NoError(t, tx.Commit())
 	}
+}
+
+func advisoryTasks(t *testing.T, q testQueue) {
+	t.Helper()
+	start(t, q, q.advisoryLock, func(_ context.Context, m *queuebox.Message) (string, error) {
+		assert.NotEqual(t, "newer", m.Task())
+		return "SELECT 1", nil
+	})
+	require.Equal(t, "unhandled", q.requireOnlyKnownTasks(t).GetReasonCode())
+}
+
+func rowLockTasks(t *testing.T, q testQueue) {
+	t.Helper()
+	start(t, q, q.rowLock, func(_ context.Context, _ tx, m *queuebox.Message) error {
+		assert.NotEqual(t, "newer", m.Task())
+		return nil
+	})
+	q.requireOnlyKnownTasks(t)
+}
+
+// requireOnlyKnownTasks checks that a running worker returns the task "newer" with an error, and
+// completes the other messages. It returns the message of that task.
+func (q testQueue) requireOnlyKnownTasks(t *testing.T) (m *queueboxv1.Message) {
+	t.Helper()
+	add := func(task string) string {
+		return q.add(t, task, queuebox.NewMessage{Attributes: map[string]string{"queuebox-task": task}})
+	}
+	newer := add("newer")
+	q.await(t, add(knownTask), completed)
+	q.await(t, q.add(t, "plain", queuebox.NewMessage{}), completed)
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		got, err := q.admin.GetMessage(t.Context(), &queueboxv1.GetMessageRequest{Queue: q.config.Queue, MessageId: newer})
+		require.NoError(c, err)
+		m = got.GetMessage()
+		require.Contains(c, m.GetLastError(), `no handler for task "newer"`)
+	}, time.Minute, 10*time.Millisecond)
+	return m
 }

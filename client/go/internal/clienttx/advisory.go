@@ -93,7 +93,9 @@ func (w *AdvisoryWorker[W]) Run(ctx context.Context) error {
 		return nil, handler(ctx, job.Handle)
 	}
 	queue.Handle(worker, handle)
-	queuebox.NewTask[[]byte, any](queue, queuebox.AnyTask).Handle(worker, handle)
+	for _, task := range w.Tasks {
+		queuebox.NewTask[[]byte, any](queue, task).Handle(worker, handle)
+	}
 	return worker.Run(ctx)
 }
 

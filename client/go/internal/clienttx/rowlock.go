@@ -1,11 +1,13 @@
 package clienttx
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -49,6 +51,8 @@ type Worker struct {
 	PoolSize int
 	// SchemaName is the Name of the [Schema].
 	SchemaName string
+	// Tasks names the tasks that the handler receives, besides the messages without a task.
+	Tasks []string
 
 	schema  Schema
 	sql     queuebox.LockSQL
@@ -225,7 +229,7 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	if err := tx.Exec(ctx, "SAVEPOINT queuebox_handler"); err != nil {
 		return false, err
 	}
-	if failure := w.aborted.failure(key); failure != nil {
+	if failure := cmp.Or(w.checkTask(m.Task()), w.aborted.failure(key)); failure != nil {
 		err := w.commit(ctx, tx, key, token, queuebox.SettlementFor(failure))
 		return err == nil, err
 	}
@@ -250,6 +254,15 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	}
 	w.aborted.add(key, errors.New(text))
 	return true, fmt.Errorf("message %s: %s", key.id, text)
+}
+
+// checkTask returns an error if the handler must not receive the task. There is no SQL statement
+// that releases a claim, so a row-lock worker retries such a message (K15).
+func (w *Worker) checkTask(task string) error {
+	if task == "" || slices.Contains(w.Tasks, task) || slices.Contains(w.Tasks, queuebox.AnyTask) {
+		return nil
+	}
+	return fmt.Errorf("no handler for task %q", task)
 }
 
 // pingFor returns a function that fails once the database has ended tx. It asks on another
