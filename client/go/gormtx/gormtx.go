@@ -14,21 +14,28 @@ import (
 
 // Wrap adapts tx for [queuebox.Queue.EnqueueTx]. If tx comes from DB.Transaction or DB.Begin, or is
 // the argument of a hook, the message shares the fate of that transaction. Otherwise it commits at
-// once. The enqueue fails with tx.Error if that is set.
+// once. The enqueue fails with tx.Error if that is set, and fails if the transaction has ended. In a
+// dry run, such as DB.ToSQL, it writes nothing.
 func Wrap(tx *gorm.DB, opts ...sqltx.Option) queuebox.Tx {
-	if tx.Error != nil {
-		return unusable{tx.Error}
+	if tx.Error != nil || tx.DryRun {
+		return inert{tx.Error}
 	}
 	pool := tx.Statement.ConnPool
+	// When GORM ends the transaction of a hook, it points the hook's argument back at the pool.
+	_, began := tx.InstanceGet("gorm:started_transaction")
+	if _, open := pool.(gorm.TxCommitter); began && !open {
+		return inert{sql.ErrTxDone}
+	}
 	if prepared, ok := pool.(*gorm.PreparedStmtDB); ok {
 		pool = prepared.ConnPool // sqltx must recognize a pool, to commit several messages together
 	}
 	return sqltx.Wrap(pool, dialectOf(tx), opts...)
 }
 
-type unusable struct{ err error }
+// inert writes nothing, and returns err.
+type inert struct{ err error }
 
-func (u unusable) Insert(context.Context, string, []queuebox.NewMessage) error { return u.err }
+func (i inert) Insert(context.Context, string, []queuebox.NewMessage) error { return i.err }
 
 // Complete runs work and completes the message in one new transaction; see [sqltx.Complete]. The
 // db argument must not be in a transaction already.

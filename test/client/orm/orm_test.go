@@ -3,6 +3,7 @@ package orm
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"net/url"
 	"os"
@@ -67,6 +68,8 @@ func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
 	cancel()
 	_, err = q.EnqueueTx(ctx, gormtx.Wrap(db.WithContext(cancelled).Begin()), 0)
 	require.ErrorIs(t, err, context.Canceled, "a failed Begin keeps its cause")
+
+	requireHooksEnqueueOnlyWithTheirRow(t, db, q)
 
 	errUndo := errors.New("undo")
 	var undone, first queuebox.Target
@@ -145,4 +148,34 @@ func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
 	var rows int
 	require.NoError(t, x.GetContext(ctx, &rows, "SELECT count(*) FROM shipments"))
 	require.Equal(t, 2, rows)
+}
+
+// hooked is a row whose BeforeCreate hook calls a function.
+type hooked struct {
+	N    int
+	hook func(*gorm.DB) error
+}
+
+// BeforeCreate is a GORM hook.
+func (h *hooked) BeforeCreate(tx *gorm.DB) error { return h.hook(tx) }
+
+func requireHooksEnqueueOnlyWithTheirRow(t *testing.T, db *gorm.DB, q *queuebox.Queue[int, any]) {
+	t.Helper()
+	var target queuebox.Target
+	row := &hooked{hook: func(tx *gorm.DB) (err error) {
+		target, err = q.EnqueueTx(t.Context(), gormtx.Wrap(tx), 0)
+		return err
+	}}
+	require.Contains(t, db.ToSQL(func(tx *gorm.DB) *gorm.DB { return tx.Table("shipments").Create(row) }), "INSERT")
+	_, err := q.Cancel(t.Context(), target)
+	require.ErrorIs(t, err, queuebox.ErrMessageNotFound, "a dry run enqueues nothing")
+
+	var ended *gorm.DB
+	row.hook = func(tx *gorm.DB) error {
+		ended = tx
+		return errors.New("sold out")
+	}
+	require.ErrorContains(t, db.Table("shipments").Create(row).Error, "sold out")
+	_, err = q.EnqueueTx(t.Context(), gormtx.Wrap(ended), 0)
+	require.ErrorIs(t, err, sql.ErrTxDone, "the hook's transaction has rolled back")
 }
