@@ -175,6 +175,9 @@ func TestK11_FailingApplicationCodeRetriesTheMessage(t *testing.T) {
 	unprintable.fail = func() { panic(unprintable) }
 	for text, fail := range map[string]func(){"panic: boom": func() { panic("boom") }, "Goexit": runtime.Goexit, "faultyError": unprintable.fail} {
 		for _, method := range []string{"Error", "Unwrap", "As", "Marshal", "Unmarshal", "middleware"} {
+			if method == "Marshal" && text != "Goexit" {
+				continue // a panic only drops the result
+			}
 			t.Run(method+"/"+text, func(t *testing.T) {
 				withFake(t, func(t *testing.T, f *fake, c *Client) {
 					f.put(2)

@@ -87,11 +87,21 @@ func (q *Queue[T, R]) SetResult(h *Handle, result R) error {
 	if isNil(result) {
 		return h.setResult(nil)
 	}
-	encoded, err := q.codec.Marshal(result)
+	encoded, err := q.encodeResult(result)
 	if err != nil {
 		return invalid("result", "cannot be encoded: %v", err).err("complete")
 	}
 	return h.setResult(encoded)
+}
+
+// encodeResult turns a panic into an error, because a retry would repeat work that has succeeded.
+func (q *Queue[T, R]) encodeResult(result R) (encoded []byte, err error) {
+	defer func() {
+		if v := recover(); v != nil {
+			err = &panicError{panicText(v)}
+		}
+	}()
+	return q.codec.Marshal(result)
 }
 
 // FollowUp adds a message that is enqueued to q atomically with the completion of h. If h is not

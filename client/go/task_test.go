@@ -203,3 +203,19 @@ func TestK16ABusyWorkerIsHealthyAgainAfterReconnecting(t *testing.T) {
 		require.Equal(t, WorkerStatus{State: WorkerRunning, Healthy: true, Running: 1}, during)
 	})
 }
+
+func TestK11AResultWhoseEncodingPanicsIsDropped(t *testing.T) {
+	unprintable := &faultyError{method: "Error"}
+	unprintable.fail = func() { panic(unprintable) }
+	for text, fail := range map[string]func(){"panic: boom": func() { panic("boom") }, "faultyError": unprintable.fail} {
+		withFake(t, func(t *testing.T, f *fake, c *Client) {
+			f.put(1)
+			w := NewWorker(c, WorkerConfig{})
+			codec := &faultyError{method: "Marshal", fail: fail}
+			rawQueue(c).WithCodec(codec).Handle(w, func(context.Context, *Job[string]) (any, error) { return "result", nil })
+			runFor(t, time.Second, w)
+			require.Len(t, f.seen("complete"), 1)
+			require.Contains(t, f.seen("complete")[0].req.(*queueboxv1.CompleteRequest).GetResultError(), text)
+		})
+	}
+}
