@@ -3,6 +3,7 @@ package queuebox
 import (
 	"context"
 	"reflect"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/connectivity"
@@ -141,7 +142,8 @@ func (c *Client) declareForClaim(ctx context.Context, queue string, s *QueueSett
 
 // declaration is the background declaration of a producer's settings.
 type declaration struct {
-	settings *QueueSettings
+	// declared includes earlier settings, so that two Queues that disagree do not take turns.
+	declared []*QueueSettings
 	cancel   context.CancelFunc
 	done     <-chan struct{}
 }
@@ -155,14 +157,14 @@ func (c *Client) declareInBackground(queue string, s *QueueSettings) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	previous, ok := c.declarations[queue]
-	if c.closed || s.equal(previous.settings) {
+	if c.closed || slices.ContainsFunc(previous.declared, s.equal) {
 		return
 	}
 	if ok {
 		previous.cancel()
 	}
 	ctx, cancel := context.WithCancel(c.lifetime)
-	c.declarations[queue] = declaration{settings: s, cancel: cancel, done: ctx.Done()}
+	c.declarations[queue] = declaration{declared: append(previous.declared, s), cancel: cancel, done: ctx.Done()}
 	compat.Go(&c.tasks, func() {
 		defer cancel()
 		err := c.declarePersistently(ctx, queue, s, true, func(err error) {

@@ -78,3 +78,15 @@ func TestCloseWaitsBrieflyForADeclaration(t *testing.T) {
 		})
 	}
 }
+
+func TestAlternatingSettingsAreEachDeclaredOnce(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		for i := range 6 {
+			q := rawQueue(c).WithSettings(QueueSettings{MaxAttempts: new(int32(1 + i%2))})
+			_, err := q.EnqueueTx(t.Context(), discardingTx{}, "")
+			require.NoError(t, err)
+			time.Sleep(time.Second)
+		}
+		require.Len(t, f.seen("declare"), 2)
+	})
+}
