@@ -6,13 +6,17 @@ import (
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
+// maxSkipped is how many unusable messages Queue.Claim settles before it honors an expired wait.
+const maxSkipped = 100
+
 // Claim leases up to o.Max messages and returns them decoded. The caller must settle the Handle of
 // each job. To store a result, call [Queue.SetResult] before [Handle.Complete]. See [Client.Claim]
 // for waiting, renewal and errors.
 //
 // Claim returns the messages that a handler of q would receive, and treats the others as a [Worker]
 // does: it dead-letters a payload that cannot be decoded, and returns the message of another task
-// to the queue. To consume several tasks of one queue, use a Worker.
+// to the queue. To consume several tasks of one queue, use a Worker. After 100 such messages,
+// Claim returns nothing if o.Wait has passed.
 func (q *Queue[T, R]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error) {
 	if o.Queue != "" && o.Queue != q.name {
 		return nil, invalid("queue", "is %q, but the call is on queue %q; leave it empty", o.Queue, q.name).err("claim")
@@ -22,6 +26,7 @@ func (q *Queue[T, R]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], err
 		return nil, err
 	}
 	deadline := now().Add(o.Wait)
+	skipped := 0
 	for {
 		handles, err := q.client.Claim(ctx, o)
 		if err != nil || len(handles) == 0 {
@@ -39,6 +44,10 @@ func (q *Queue[T, R]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], err
 		if o.Wait > 0 {
 			o.Wait = max(deadline.Sub(now()), 0)
 		}
+		skipped += len(handles)
+		if o.Wait == 0 && skipped >= maxSkipped {
+			return nil, nil
+		}
 	}
 }
 
@@ -53,6 +62,15 @@ func (q *Queue[T, R]) accept(ctx context.Context, h *Handle) *Job[T] {
 		h.abandonAfter(ctx, err)
 		return nil
 	}
+	// If a decoder's panic escaped, nobody could settle this call's claims, and they would renew.
+	defer func() {
+		if v := recover(); v != nil {
+			cause := &panicError{panicText(v)}
+			q.client.logger.ErrorContext(ctx, "decoder panicked", "queue", q.name, "message_id", h.message.ID, "error", cause)
+			_, err := h.Retry(ctx, RetryOptions{Error: cause.Error() + errtext.PanicFrames()})
+			h.abandonAfter(ctx, err)
+		}
+	}()
 	job, err := q.decode(h)
 	if err != nil {
 		// A decoder's error may quote the payload, so it is not logged.

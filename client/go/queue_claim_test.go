@@ -43,3 +43,28 @@ func TestATypedClaimReturnsOnlyWhatItsHandlerWouldReceive(t *testing.T) {
 		require.ErrorIs(t, err, ErrInvalidArgument)
 	})
 }
+
+func TestATypedClaimDoesNotWorkThroughABacklogOfOtherTasks(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(300)
+		jobs, err := NewTask[string, any](rawQueue(c), "other").Claim(t.Context(), ClaimOptions{})
+		require.NoError(t, err)
+		require.Empty(t, jobs)
+		require.Len(t, f.seen("release"), 100)
+	})
+}
+
+type panickingPayload struct{}
+
+func (*panickingPayload) UnmarshalJSON([]byte) error { panic("no total") }
+
+func TestATypedClaimRetriesAMessageWhoseDecodingPanics(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(1)
+		f.ready[0].Message.Payload = []byte("{}")
+		jobs, err := NewQueue[panickingPayload, any](c, "q").Claim(t.Context(), ClaimOptions{})
+		require.NoError(t, err)
+		require.Empty(t, jobs)
+		require.Contains(t, f.seen("retry")[0].req.(*queueboxv1.RetryRequest).GetError(), "no total")
+	})
+}
