@@ -447,6 +447,9 @@ type RenewResult struct {
 	Now   time.Time
 }
 
+// CodeUnhandled is the reason code of a message for which its last worker had no handler (S19).
+const CodeUnhandled = "unhandled"
+
 // Settlement is a request to complete, retry, dead-letter or release a claimed message.
 type Settlement struct {
 	Ref    Ref
@@ -457,8 +460,9 @@ type Settlement struct {
 	Delay    time.Duration
 	HasDelay bool
 	// Error and ReasonCode replace the message's last error and reason code. A completion or release
-	// replaces them only if Error is set, and never adds a failed attempt. The caller MUST remove NUL
-	// bytes from Error and truncate it to 2000 bytes.
+	// replaces them only if Error is set, and never adds a failed attempt. A release that makes the
+	// message pending also replaces [CodeUnhandled]. The caller MUST remove NUL bytes from Error and
+	// truncate it to 2000 bytes.
 	Error      string
 	ReasonCode string
 	// Checkpoint is saved by a retry or release, even if the message dies or is cancelled.

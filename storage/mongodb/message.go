@@ -297,6 +297,9 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 	switch {
 	case rec.Outcome == storage.OutcomeReleased:
 		m.Attempt--
+		if m.ReasonCode == storage.CodeUnhandled {
+			m.ReasonCode = it.ReasonCode
+		}
 	case rec.Outcome != storage.OutcomeRetried:
 		m.finish(q, core.StateAfter(rec.Outcome), rec.DeadReason, at)
 		return rec

@@ -30,6 +30,7 @@ func settleTests() []testCase {
 		{name: "S9_error_of_2000_bytes_round_trips", clocks: settable, run: settleLongError},
 		{name: "S18_complete_stores_an_error", clocks: settable, run: settleCompleteWithError},
 		{name: "S19_release_stores_an_error", clocks: settable, run: settleReleaseWithError},
+		{name: "S19_plain_release_clears_the_unhandled_code", clocks: settable, run: settleClearsUnhandled},
 		{name: "S11_invalid_items_do_not_affect_batch", clocks: bothClocks, run: settleBatch},
 		{name: "S11_all_actions_and_many_queues_in_one_batch", clocks: bothClocks, run: settleMixed},
 		{name: "S7_same_message_in_several_items_is_applied_once", clocks: bothClocks, run: settleSameTwice},
@@ -467,4 +468,18 @@ func settleReleaseWithError(t *testing.T, e *env) {
 	e.advance(t, 10*time.Second)
 	require.Equal(t, storage.OutcomeDead, e.settle(t, withError(c, storage.ActionRelease, "expired"))[0].Outcome)
 	e.requireError(t, ref, storage.StateDead, "expired")
+}
+
+func settleClearsUnhandled(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
+	for range 2 {
+		unhandled := withError(e.claimOne(t), storage.ActionRelease, "no handler")
+		unhandled.ReasonCode = storage.CodeUnhandled
+		e.settle(t, unhandled)
+		require.Equal(t, storage.CodeUnhandled, e.get(t, ref).ReasonCode)
+	}
+	e.settle(t, settlement(e.claimOne(t), storage.ActionRelease))
+	m := e.get(t, ref)
+	require.Empty(t, m.ReasonCode)
+	require.Equal(t, "no handler", m.LastError)
 }

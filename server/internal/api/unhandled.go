@@ -12,7 +12,7 @@ const (
 	// CodeResultDropped marks a message that was completed without its result.
 	CodeResultDropped = "result_dropped"
 	// CodeUnhandled marks a message that a worker gave back because it has no handler for it.
-	CodeUnhandled = "unhandled"
+	CodeUnhandled = storage.CodeUnhandled
 )
 
 // UnhandledGrace is how long a message may be unhandled without using attempts. It covers a rolling

@@ -99,6 +99,20 @@ func TestS19_AnotherFailureRestartsTheHour(t *testing.T) {
 	})
 }
 
+func TestS19_SnoozeRestartsTheHour(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := replicatest.Attach(t, replicatest.VirtualStore(t))
+		h.Add(1)
+		settleOne(t, h, unhandled(h.Take()))
+		time.Sleep(time.Minute)
+		settleOne(t, h, broker.Settlement{Queue: "q", Claim: api.RefOf(h.Take()), Action: storage.ActionRelease, Delay: time.Hour})
+		require.Empty(t, h.Snapshot()[0].ReasonCode)
+
+		time.Sleep(2 * time.Hour)
+		require.Equal(t, storage.OutcomeReleased, settleOne(t, h, unhandled(h.Take())).Outcome)
+	})
+}
+
 // largeQueues reports 100,000 ready messages in every queue.
 type largeQueues struct{ storage.Store }
 

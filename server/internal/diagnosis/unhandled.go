@@ -46,8 +46,7 @@ func (dg *Diagnoser) findUnhandled(ctx context.Context, d *diagnosis) error {
 // describeUnhandled sets d.unhandled if m is unhandled.
 func (d *diagnosis) describeUnhandled(m *storage.Message) {
 	text, since, ok := api.Unhandled(m)
-	// A handler that postpones a message leaves its last error as it was.
-	if !ok || m.ReadyTime.Sub(m.ClaimTime) > api.UnhandledGrace {
+	if !ok {
 		return
 	}
 	subject := "a message"
@@ -59,7 +58,7 @@ func (d *diagnosis) describeUnhandled(m *storage.Message) {
 		Cause:     api.CauseRepeatedReleases,
 		Problem:   true,
 		MessageID: id,
-		Command:   d.command("messages list --reason-code=" + api.CodeUnhandled),
+		Command:   d.command("messages list --state=pending --reason-code=" + api.CodeUnhandled),
 		Description: fmt.Sprintf("Workers have no handler for %s. Message %s has been unhandled for %v.%s "+
 			"Deploy a worker that handles it. After an hour, it uses attempts and becomes a dead letter.",
 			subject, id, d.since(since), naming("The error is", text)),

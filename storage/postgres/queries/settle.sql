@@ -63,7 +63,7 @@ returned AS (
         ready_time = d.available_time,
         attempt = m.attempt - CASE WHEN d.outcome = {{outcome.released}} THEN 1 ELSE 0 END,
         last_error = CASE WHEN d.sets_error THEN d.error ELSE m.last_error END,
-        reason_code = CASE WHEN d.sets_error THEN d.reason_code ELSE m.reason_code END,
+        reason_code = CASE WHEN d.sets_error OR m.reason_code = 'unhandled' THEN d.reason_code ELSE m.reason_code END,
         attempt_history = CASE WHEN d.action = {{action.retry}}
             THEN {{append_attempt (print failure.retried) "d.now" "d.error"}} ELSE m.attempt_history END,
         {{save_checkpoint "d"}},

@@ -78,8 +78,9 @@ WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.
 
 -- name: settle_requeue
 -- Makes each listed message pending again if its claim is still held. A retry records the error and
--- reason code, and a release decrements the attempt count. The caller has locked the rows in an
--- earlier statement and retries the transaction if any claim has been lost.
+-- reason code. A release decrements the attempt count, and replaces the code "unhandled" (S19). The
+-- caller has locked the rows in an earlier statement and retries the transaction if any claim has
+-- been lost. Without REPLACE, SQL Server would ignore trailing spaces.
 UPDATE m
 SET m.attempt_history = CASE WHEN j.action = {{action.retry}}
         THEN {{append_attempt failure.retried ":now" "j.error"}} ELSE m.attempt_history END,
@@ -88,7 +89,8 @@ SET m.attempt_history = CASE WHEN j.action = {{action.retry}}
     m.stage = CASE WHEN j.available > :now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
     m.attempt = m.attempt - CASE WHEN j.action = {{action.release}} THEN 1 ELSE 0 END,
     m.last_error = CASE WHEN j.action = {{action.retry}} THEN {{as_text "j.error"}} ELSE m.last_error END,
-    m.reason_code = CASE WHEN j.action = {{action.retry}} THEN {{as_text "j.reason_code"}} ELSE m.reason_code END,
+    m.reason_code = CASE WHEN j.action = {{action.retry}} OR REPLACE(m.reason_code, ' ', '_') = 'unhandled'
+        THEN {{as_text "j.reason_code"}} ELSE m.reason_code END,
     m.token = NULL, m.lease_end = NULL, m.lease_us = NULL
 FROM {{list (print "id bigint, queue_id bigint, token token, available time, action int, error long_text, reason_code text, " checkpoint_list)}}
 {{join}} queuebox.message AS m {{seek "message_pk" "write"}}
