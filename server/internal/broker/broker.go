@@ -23,6 +23,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/broker/lease"
 	"github.com/queuebox/queuebox/server/internal/broker/maintenance"
 	"github.com/queuebox/queuebox/server/internal/broker/presence"
+	"github.com/queuebox/queuebox/server/internal/broker/unhandled"
 	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/server/internal/telemetry"
@@ -65,6 +66,8 @@ type Broker struct {
 	dispatch *dispatch.Dispatcher
 	leases   *lease.Table
 	finishes waitTable
+	// unhandled plans the releases of messages that have no handler.
+	unhandled *unhandled.Planner
 	// blocked caches, by queue id, whether any message is waiting for an earlier message with the
 	// same ordering key (C17).
 	blocked *store.Cache[int64, bool]
@@ -91,6 +94,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, m *
 		metrics:           m,
 		recorder:          rec,
 		tracer:            t,
+		unhandled:         unhandled.NewPlanner(db),
 		blocked:           store.NewCache(cfg.Now, blockedTTL, blockedTimeout, db.Blocked),
 		memory:            newStreamMemory(cfg.MaxStreamBytes, m.StreamBytes),
 		sendTimeout:       sendTimeout,

@@ -8,7 +8,6 @@ import (
 
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
-	"github.com/queuebox/queuebox/server/internal/broker/unhandled"
 	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/server/internal/telemetry"
 	"github.com/queuebox/queuebox/storage"
@@ -357,8 +356,7 @@ func (b *settleBatch) apply(ctx context.Context, sent []storage.Settlement, inde
 			planned = append(planned, k)
 		}
 	}
-	planner := unhandled.Planner{DB: b.db, Counts: b.catalog.Counts}
-	if err := planner.Plan(ctx, sent, planned); err != nil {
+	if err := b.unhandled.Plan(ctx, sent, planned); err != nil {
 		return nil, time.Time{}, err
 	}
 	results, now, err := b.batcher.Settle(ctx, b.caller.FairnessKey, sent)

@@ -122,14 +122,14 @@ func (s largeQueues) QueueStats(ctx context.Context, id int64, o storage.CountOp
 	return st, err
 }
 
-func TestS19_LargeBacklogWaitsLonger(t *testing.T) {
+func TestS19_HealthyBacklogDoesNotLengthenTheDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.Attach(t, largeQueues{replicatest.VirtualStore(t)})
 		h.Add(1)
 		settleOne(t, h, unhandled(h.Take()))
 		time.Sleep(30 * time.Minute)
 		res := settleOne(t, h, unhandled(h.Take()))
-		require.InDelta(t, 450, time.Until(res.AvailableTime).Seconds(), 50.01)
+		require.InDelta(t, 54, time.Until(res.AvailableTime).Seconds(), 6.01)
 	})
 }
 

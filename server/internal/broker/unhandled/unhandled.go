@@ -3,11 +3,12 @@ package unhandled
 
 import (
 	"context"
+	"maps"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"github.com/queuebox/queuebox/server/internal/api"
-	"github.com/queuebox/queuebox/server/internal/catalog/counts"
 	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -16,7 +17,7 @@ import (
 const (
 	minDelay = 5 * time.Second
 	maxDelay = time.Minute
-	// In a large queue, the upper bound is spacing per message, up to maxBacklogDelay. The
+	// If many are unhandled, the upper bound is spacing per message, up to maxBacklogDelay. The
 	// workers would otherwise do nothing but release, and never reach messages of a lower priority.
 	spacing         = 5 * time.Millisecond
 	maxBacklogDelay = 10 * time.Minute
@@ -25,17 +26,25 @@ const (
 
 // Planner chooses between releasing and retrying unhandled messages.
 type Planner struct {
-	DB     *store.DB
-	Counts *counts.Cache
+	db *store.DB
+
+	mu sync.Mutex
+	// paced holds, by queue id, when the recent releases would end if each took spacing.
+	paced map[int64]time.Time
+}
+
+// NewPlanner returns a Planner that reads messages from db.
+func NewPlanner(db *store.DB) *Planner {
+	return &Planner{db: db, paced: map[int64]time.Time{}}
 }
 
 // Plan sets the action, the delay and the error of the releases at the given indexes of sent. It
 // reads their messages, with one call for each queue.
-func (p Planner) Plan(ctx context.Context, sent []storage.Settlement, indexes []int) error {
+func (p *Planner) Plan(ctx context.Context, sent []storage.Settlement, indexes []int) error {
 	if len(indexes) == 0 {
 		return nil
 	}
-	call, cancel := p.DB.Statement(ctx)
+	call, cancel := p.db.Statement(ctx)
 	defer cancel()
 	refs := map[int64][]storage.Ref{}
 	for _, k := range indexes {
@@ -44,7 +53,7 @@ func (p Planner) Plan(ctx context.Context, sent []storage.Settlement, indexes []
 	}
 	found := map[storage.Ref]*storage.Message{}
 	for id, list := range refs {
-		page, err := p.DB.ListMessages(call, storage.ListMessagesParams{QueueID: id, Refs: list, Limit: len(list)})
+		page, err := p.db.ListMessages(call, storage.ListMessagesParams{QueueID: id, Refs: list, Limit: len(list)})
 		if err != nil {
 			return err
 		}
@@ -56,14 +65,14 @@ func (p Planner) Plan(ctx context.Context, sent []storage.Settlement, indexes []
 		// Without a message, the settlement fails and reports why.
 		sent[k].Delay = minDelay
 		if m := found[sent[k].Ref]; m != nil {
-			p.planOne(ctx, &sent[k], m)
+			p.planOne(&sent[k], m)
 		}
 	}
 	return nil
 }
 
 // planOne plans s, which releases m as unhandled.
-func (p Planner) planOne(ctx context.Context, s *storage.Settlement, m *storage.Message) {
+func (p *Planner) planOne(s *storage.Settlement, m *storage.Message) {
 	_, since, ok := api.Unhandled(m)
 	if !ok {
 		since = m.ClaimTime
@@ -71,7 +80,7 @@ func (p Planner) planOne(ctx context.Context, s *storage.Settlement, m *storage.
 	age := m.ClaimTime.Sub(since)
 	if age < api.UnhandledGrace {
 		s.Error = api.UnhandledError(s.Error, since)
-		s.Delay = p.delay(ctx, m.Ref.QueueID, age)
+		s.Delay = p.delay(m, age)
 		return
 	}
 	s.Action = storage.ActionRetry
@@ -82,14 +91,24 @@ func (p Planner) planOne(ctx context.Context, s *storage.Settlement, m *storage.
 	}
 }
 
-// delay returns the delay for a message that has been unhandled for the given time.
-func (p Planner) delay(ctx context.Context, queueID int64, age time.Duration) time.Duration {
-	delay := max(age, minDelay)
-	if delay > maxDelay {
-		size, _ := p.Counts.RoughSize(ctx, queueID) // without a count, the usual bound applies
-		spread := min(time.Duration(size)*spacing, maxBacklogDelay)
-		delay = min(delay, max(spread, maxDelay))
-	}
+// delay returns the delay for m, which has been unhandled for the given time.
+func (p *Planner) delay(m *storage.Message, age time.Duration) time.Duration {
+	bound := max(p.pace(m.Ref.QueueID, m.ClaimTime), maxDelay)
+	delay := min(max(age, minDelay), bound)
 	jitter := maxJitter * rand.Float64() //nolint:gosec // Jitter need not be unpredictable.
 	return time.Duration(float64(delay) * (1 - jitter))
+}
+
+// pace records a release, and returns how far the queue's releases are ahead of one per spacing.
+// That measures the unhandled messages alone, so a healthy backlog lengthens no delay.
+func (p *Planner) pace(queueID int64, now time.Time) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	end, known := p.paced[queueID]
+	if !known { // forget other queues whose releases are over
+		maps.DeleteFunc(p.paced, func(_ int64, end time.Time) bool { return end.Before(now) })
+	}
+	ahead := min(max(end.Sub(now), 0)+spacing, maxBacklogDelay)
+	p.paced[queueID] = now.Add(ahead)
+	return ahead
 }

@@ -92,15 +92,6 @@ func (c *Cache) Size(ctx context.Context, queueID int64) (int64, error) {
 	return offset + c.net(queueID), err
 }
 
-// RoughSize is like Size, but accepts an old count of a large queue instead of waiting for a new one.
-func (c *Cache) RoughSize(ctx context.Context, queueID int64) (int64, error) {
-	n, found, err := c.prompt(ctx, queueID)
-	if err != nil || found {
-		return n.Live(), err
-	}
-	return c.Size(ctx, queueID)
-}
-
 // Reserve reserves room for n messages, unless the queue's size and reservations would then exceed
 // limit. It returns their previous sum. If it reserved the room, the caller must call Release.
 func (c *Cache) Reserve(ctx context.Context, queueID, n, limit int64) (have int64, ok bool, err error) {
