@@ -49,10 +49,11 @@ var validators = map[string]validator{
 		differs: `_nul$|_not_json$|^payload_has_wrong_type$|` + optionProblems,
 	},
 	"mysql": {
-		names:   `check_name\(('\w+')|IN \(([^)]+)\) THEN\n.*\n.*\n.*\n\s+CALL queuebox_check_name`,
-		maps:    `'(\w+)' THEN\s+CALL queuebox_check_map\(v_name, v_value, (\d+)\)`,
-		format:  `p_ARGUMENT REGEXP '\^PREFIX\[(?P<class>\S+)\]\{(?P<n>\d+)\}\$'`,
-		differs: optionProblems,
+		names:  `check_name\(('\w+')|IN \(([^)]+)\) THEN\n.*\n.*\n.*\n\s+CALL queuebox_check_name`,
+		maps:   `'(\w+)' THEN\s+CALL queuebox_check_map\(v_name, v_value, (\d+)\)`,
+		format: `p_ARGUMENT REGEXP '\^PREFIX\[(?P<class>\S+)\]\{(?P<n>\d+)\}\$'`,
+		// A T-SQL batch checks @@TRANCOUNT itself, so only MySQL's procedures check for a transaction.
+		differs: `^no_transaction$|` + optionProblems,
 	},
 	"mssql": {
 		names:   `encode_name N('\w+')`,
