@@ -149,5 +149,5 @@ func TestS19_BatchMixesUnhandledAndOtherSettlements(t *testing.T) {
 		require.True(t, item.AvailableTime.After(item.SettleTime))
 	}
 	require.Equal(t, storage.OutcomeCompleted, res.Items[3].Outcome)
-	replicatest.RequireReason(t, res.Items[4].Err, api.ReasonClaimSettled)
+	_ = replicatest.RequireReason(t, res.Items[4].Err, api.ReasonClaimSettled)
 }

@@ -55,12 +55,13 @@ func stalled(ctx context.Context, count Count) (int64, error) {
 		return 0, err
 	}
 	// Counting a large backlog is slow, so a fixed number of counts could outlast checkTimeout.
-	end := time.Now().Add(watchTime)
+	watch, stop := context.WithTimeout(ctx, watchTime)
+	defer stop()
 	for {
 		if err := retry.Sleep(ctx, watchPause); err != nil {
 			return 0, err
 		}
-		last := !time.Now().Before(end)
+		last := watch.Err() != nil
 		n, err := count()
 		if err != nil || n < previous {
 			return 0, err
