@@ -1,10 +1,13 @@
 package dev.queuebox;
 
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Flow;
 import java.util.concurrent.Future;
+import java.util.stream.BaseStream;
 import org.slf4j.MDC;
 
 /** A queue or task with its handler and middleware. */
@@ -12,6 +15,18 @@ record Route<T, R>(
     JobQueue<T, R> queue, Handler<T, ? extends R> handler, List<Middleware> middleware) {
   /** The settlement that a handler call selected, and its exception or null. */
   record Result(Settlement settlement, Throwable failure) {}
+
+  /** Whether a type is a reactive publisher. Reactive Streams is not a dependency. */
+  private static final ClassValue<Boolean> PUBLISHERS =
+      new ClassValue<>() {
+        @Override
+        protected Boolean computeValue(Class<?> type) {
+          return type == Flow.Publisher.class
+              || type.getName().equals("org.reactivestreams.Publisher")
+              || (type.getSuperclass() != null && get(type.getSuperclass()))
+              || Arrays.stream(type.getInterfaces()).anyMatch(this::get);
+        }
+      };
 
   Route {
     Arguments.required("queue", queue);
@@ -50,13 +65,29 @@ record Route<T, R>(
     }
   }
 
-  /** The work has succeeded, so a result that cannot be encoded must not repeat it. */
+  /** A result that cannot be encoded must not repeat the work, unless it is the work itself. */
   private Settlement completion(Job<T> job, R result) {
+    // Jackson would write a lambda, whose class is hidden, or a publisher as an ordinary object.
+    if (result != null && (result.getClass().isHidden() || PUBLISHERS.get(result.getClass()))) {
+      throw unfinished(result, null);
+    }
     try {
       return new Settlement.Complete(queue.encodeResult(result), job.followUps);
     } catch (QueueBoxException e) {
+      // Encoding runs a stream, so its work may be what failed.
+      if (result instanceof BaseStream) {
+        throw unfinished(result, e);
+      }
       return Settlement.Complete.withoutResult(e, job.followUps);
     }
+  }
+
+  private static IllegalStateException unfinished(Object result, Throwable cause) {
+    return new IllegalStateException(
+        "the handler returned work that has not run ("
+            + result.getClass().getName()
+            + "); finish it first, or return a Future",
+        cause);
   }
 
   private Object call(Job<T> job, int layer) throws Exception {
@@ -64,10 +95,14 @@ record Route<T, R>(
         layer == middleware.size()
             ? handler.handle(job)
             : middleware.get(layer).handle(job, () -> call(job, layer + 1));
+    return await(result);
+  }
+
+  /** The message must not be completed before the work is done. A future can yield another. */
+  private static Object await(Object result) throws Exception {
     if (result instanceof CompletionStage<?> stage) {
-      result = stage.toCompletableFuture(); // A minimal stage does not support get.
+      return await(stage.toCompletableFuture().get()); // A minimal stage does not support get.
     }
-    // The message must not be completed before the work is done.
-    return result instanceof Future<?> future ? future.get() : result;
+    return result instanceof Future<?> future ? await(future.get()) : result;
   }
 }

@@ -12,7 +12,10 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.SubmissionPublisher;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
@@ -45,6 +48,20 @@ class QueueBoxTesterTest {
   void wrappedRejectionDeadLetters() {
     var future = CompletableFuture.<String>failedFuture(new RejectException("code", "text"));
     assertEquals(Outcome.DEAD, tester.run(queue, "a", job -> future.get()).outcome());
+  }
+
+  @Test
+  void returnedWorkThatHasNotSucceededIsRetried() {
+    var any = tester.client().queue("q", String.class, Object.class);
+    for (Object work :
+        List.of(
+            new SubmissionPublisher<String>(),
+            (Runnable) () -> {},
+            (Callable<String>) () -> "later",
+            Stream.of("not a number").map(Integer::valueOf),
+            CompletableFuture.completedFuture(CompletableFuture.failedFuture(new IOException())))) {
+      assertEquals(Outcome.RETRIED, tester.run(any, "a", job -> work).outcome(), work.toString());
+    }
   }
 
   @Test
