@@ -4,12 +4,14 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.fasterxml.jackson.databind.ObjectMapper;
 import dev.queuebox.spring.QueueBoxHandler;
 import dev.queuebox.spring.QueueBoxTemplate;
 import dev.queuebox.spring.QueueBoxWorker;
 import java.util.List;
 import java.util.Map;
 import javax.sql.DataSource;
+import kotlin.Pair;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -125,6 +127,30 @@ class SpringTestSupportTest {
     assertEquals(250, enqueued(Parcel.class).get(0).getGrams());
     var plain = tester.client().queue("q", Parcel.class);
     assertEquals(250, tester.enqueued(plain).get(0).data().getGrams());
+  }
+
+  @Test
+  void readsAKotlinDataClassWithoutTheApplicationsMapper() {
+    var plain = tester.client().queue("q", Pair.class);
+    plain.enqueue(new Pair<>("tea", 2));
+    assertEquals(new Pair<>("tea", 2), tester.enqueued(plain).get(0).data());
+  }
+
+  @Test
+  void enqueuesInAnApplicationWithSeveralMappers() {
+    var application =
+        SpringApps.offline(SpringApps.StarterOnly.class)
+            .initializers(
+                starting -> {
+                  starting.getBeanFactory().registerSingleton("first", new ObjectMapper());
+                  starting.getBeanFactory().registerSingleton("second", new ObjectMapper());
+                });
+    try (var other = application.run("--queuebox.testing=true")) {
+      other.getBean(QueueBoxTemplate.class).enqueue("q", "sent");
+      var recorder = other.getBean(QueueBoxTester.class);
+      var messages = recorder.enqueued(recorder.client().queue("q", String.class));
+      assertEquals("sent", messages.get(0).data());
+    }
   }
 
   private <T> List<T> enqueued(Class<T> type) {

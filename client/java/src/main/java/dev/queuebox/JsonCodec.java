@@ -9,6 +9,7 @@ import com.fasterxml.jackson.core.util.JsonGeneratorDelegate;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonMappingException;
+import com.fasterxml.jackson.databind.Module;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.ObjectWriter;
@@ -71,6 +72,7 @@ final class JsonCodec<T> implements Codec<T> {
         new FailingSerializer("a Timestamp would be cut to milliseconds; use toInstant()"));
     portable.addSerializer(
         Future.class, new FailingSerializer("a Future is not a value; wait for its result"));
+    registerKotlin(mapper);
     return mapper
         .registerModules(
             new JavaTimeModule(), new Jdk8Module(), new ParameterNamesModule(), portable)
@@ -82,6 +84,16 @@ final class JsonCodec<T> implements Codec<T> {
         .disable(DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
         .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
         .disable(SerializationFeature.WRITE_DURATIONS_AS_TIMESTAMPS);
+  }
+
+  /** Without its module, Jackson writes a Kotlin data class but cannot read it. */
+  private static void registerKotlin(ObjectMapper mapper) {
+    try {
+      var type = Class.forName("com.fasterxml.jackson.module.kotlin.KotlinModule");
+      mapper.registerModule(type.asSubclass(Module.class).getConstructor().newInstance());
+    } catch (ReflectiveOperationException | LinkageError absent) {
+      // The module and Kotlin itself are optional.
+    }
   }
 
   @Override

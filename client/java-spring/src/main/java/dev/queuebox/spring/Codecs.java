@@ -22,7 +22,7 @@ record Codecs(Function<Type, Codec<Object>> json) {
     return new Codecs(type -> found.obtain().json.apply(type));
   }
 
-  /** Prefers Jackson 3, as Boot 4 does. An application without a mapper gets the SDK's. */
+  /** Prefers Jackson 3, as Boot 4 does. Without an only or primary JSON mapper, uses the SDK's. */
   private static Codecs find(BeanFactory beans) {
     if (ClassUtils.isPresent(
         "tools.jackson.databind.json.JsonMapper", Codecs.class.getClassLoader())) {
@@ -31,8 +31,12 @@ record Codecs(Function<Type, Codec<Object>> json) {
         return codecs;
       }
     }
-    var mapper = beans.getBeanProvider(ObjectMapper.class).getIfAvailable();
-    return mapper == null ? portable() : new Codecs(type -> Codec.json(mapper, type));
+    var mapper = beans.getBeanProvider(ObjectMapper.class).getIfUnique();
+    // The mappers of XML and YAML are subclasses.
+    if (mapper == null || !"JSON".equals(mapper.getFactory().getFormatName())) {
+      return portable();
+    }
+    return new Codecs(type -> Codec.json(mapper, type));
   }
 
   @SuppressWarnings("unchecked") // The codec produces and receives only values of the type.
@@ -43,7 +47,7 @@ record Codecs(Function<Type, Codec<Object>> json) {
   /** A separate class, so that it is loaded only if Jackson 3 is present. */
   private static final class Jackson3 {
     static Codecs find(BeanFactory beans) {
-      JsonMapper mapper = beans.getBeanProvider(JsonMapper.class).getIfAvailable();
+      JsonMapper mapper = beans.getBeanProvider(JsonMapper.class).getIfUnique();
       return mapper == null ? null : new Codecs(type -> codec(mapper, type));
     }
 
