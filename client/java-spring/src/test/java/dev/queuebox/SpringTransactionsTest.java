@@ -300,6 +300,43 @@ class SpringTransactionsTest {
   }
 
   @ParameterizedTest
+  @EnumSource
+  void deliversMessagesFromAListenerIfTheManagerIsNotABean(Setup setup) throws Exception {
+    var unwatched =
+        new TransactionTemplate(
+            setup.name().startsWith("JPA")
+                ? new JpaTransactionManager(setup.bean(EntityManagerFactory.class))
+                : new JdbcTransactionManager(setup.bean(DataSource.class)));
+    var event = new Placed(queue, setup.transaction());
+    unwatched.executeWithoutResult(tx -> setup.context().publishEvent(event));
+    assertEquals(Set.of("listener", "service", "after the service"), delivered());
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void deliversOnlyTheMessagesOfAListenerAfterARollback(Setup setup) throws Exception {
+    var listener =
+        new TransactionSynchronization() {
+          @Override
+          public void afterCompletion(int status) {
+            setup.template().enqueue(queue, "listener");
+            setup.transaction().execute(tx -> setup.template().enqueue(queue, "service"));
+          }
+        };
+    setup
+        .transaction()
+        .executeWithoutResult(
+            tx -> {
+              setup.write(queue);
+              setup.template().enqueue(queue, "undone");
+              TransactionSynchronizationManager.registerSynchronization(listener);
+              tx.setRollbackOnly();
+            });
+    assertEquals(0, writes());
+    assertEquals(Set.of("listener", "service"), delivered());
+  }
+
+  @ParameterizedTest
   @EnumSource(names = {"JPA", "JPA_WITHOUT_AUTO_COMMIT"})
   void enqueuesWithoutATransaction(Setup setup) throws Exception {
     setup.template().enqueue(queue, "plain");
@@ -535,6 +572,17 @@ class SpringTransactionsTest {
                       }));
     }
     assertEquals(0, writes());
+  }
+
+  @Test
+  void namesThePropertyIfTheDatabaseIsUnsupported() {
+    var h2 = new DriverManagerDataSource("jdbc:h2:mem:");
+    try (var context = withDataSources(h2, "--queuebox.data-source=second")) {
+      var template = context.getBean(QueueBoxTemplate.class);
+      var error =
+          assertThrows(IllegalTransactionStateException.class, () -> template.enqueue(queue, "a"));
+      assertMentions(error, "queuebox.shared-database=false");
+    }
   }
 
   @Test

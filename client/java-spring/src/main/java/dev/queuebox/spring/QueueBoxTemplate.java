@@ -4,6 +4,7 @@ import dev.queuebox.Job;
 import dev.queuebox.JobQueue;
 import dev.queuebox.NewMessage;
 import dev.queuebox.QueueBox;
+import dev.queuebox.QueueBoxException;
 import org.springframework.transaction.IllegalTransactionStateException;
 
 /**
@@ -12,7 +13,7 @@ import org.springframework.transaction.IllegalTransactionStateException;
  * <p>The transaction must be a JDBC or JPA transaction on the server's database. If a call fails,
  * the transaction becomes rollback-only. A method throws {@link IllegalTransactionStateException}
  * if it cannot join the transaction, a {@code DataAccessException} if a statement fails, and
- * otherwise {@link dev.queuebox.QueueBoxException}.
+ * otherwise {@link QueueBoxException}.
  */
 public class QueueBoxTemplate {
   private final QueueBox client;
@@ -50,10 +51,22 @@ public class QueueBoxTemplate {
     var plain = properties.withSettings(client.queue(queue, codec, codec));
     var target = task.isEmpty() ? plain : plain.task(task, codec, codec);
     SpringTransactions.Work<String> sql = connection -> target.enqueueIn(connection, full);
-    return transactions.join(
-        sql,
-        () ->
-            transactions.shared ? transactions.commit(sql) : target.enqueue(full).idempotencyKey());
+    try {
+      return transactions.join(
+          sql,
+          () ->
+              transactions.shared
+                  ? transactions.commit(sql)
+                  : target.enqueue(full).idempotencyKey());
+    } catch (QueueBoxException e) {
+      if (!e.field().equals("transaction")) {
+        throw e;
+      }
+      throw new IllegalTransactionStateException(
+          "QueueBox cannot use this kind of database; set queuebox.shared-database=false if the"
+              + " server uses another one",
+          e);
+    }
   }
 
   /** Completes a job without a result. See {@link #complete(Job, Object)}. */
@@ -65,8 +78,7 @@ public class QueueBoxTemplate {
    * Completes a job and enqueues its follow-ups in the current transaction, which must exist. Call
    * it before the transaction's other work. The handler's return value is then ignored.
    *
-   * @throws dev.queuebox.QueueBoxException with the reason {@code CLAIM_LOST} if the claim is no
-   *     longer held
+   * @throws QueueBoxException with the reason {@code CLAIM_LOST} if the claim is no longer held
    */
   public <T> void complete(Job<T> job, Object result) {
     JobQueue<T, Object> queue =

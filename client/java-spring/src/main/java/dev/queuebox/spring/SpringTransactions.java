@@ -32,6 +32,9 @@ final class SpringTransactions {
           && isPresent("jakarta.persistence.EntityManager");
   private static final boolean HIBERNATE = JPA && isPresent("org.hibernate.Session");
 
+  /** SQL Server's error for a missing procedure, which has no standard state. */
+  private static final int NO_PROCEDURE = 2812;
+
   /** Whether the server uses one of the application's databases. */
   final boolean shared;
 
@@ -71,6 +74,7 @@ final class SpringTransactions {
       }
       T result = work.run(connection);
       guard.connection = connection;
+      guard.inListener = stages.mayHaveEnded(TransactionSynchronizationManager.getResource(source));
       return result;
     } catch (SQLException e) {
       guard.failure = translate(e);
@@ -246,7 +250,8 @@ final class SpringTransactions {
 
   private static RuntimeException translate(SQLException e) {
     String task = "QueueBox";
-    if ("3F000".equals(e.getSQLState()) || String.valueOf(e.getSQLState()).startsWith("42")) {
+    String state = String.valueOf(e.getSQLState());
+    if (state.equals("3F000") || state.startsWith("42") || e.getErrorCode() == NO_PROCEDURE) {
       task +=
           " cannot call its routines; check queuebox.schema and the grants, or set"
               + " queuebox.shared-database=false if the server uses another database";
@@ -303,6 +308,10 @@ final class SpringTransactions {
   private static final class Guard implements TransactionSynchronization {
     Connection connection;
     RuntimeException failure;
+
+    /** If true, Spring may report a commit that it did not perform. */
+    boolean inListener;
+
     private boolean committed;
 
     @Override
@@ -317,6 +326,9 @@ final class SpringTransactions {
     @Override
     public void afterCommit() {
       committed = true;
+      if (inListener) {
+        commit();
+      }
     }
 
     /**
@@ -325,12 +337,17 @@ final class SpringTransactions {
     @Override
     public void afterCompletion(int status) {
       if (status == STATUS_COMMITTED && !committed && connection != null) {
-        try {
+        commit();
+      }
+    }
+
+    private void commit() {
+      try {
+        if (!connection.getAutoCommit()) {
           connection.commit();
-        } catch (SQLException e) {
-          throw new TransactionSystemException(
-              "a QueueBox call in afterCommit was not committed", e);
         }
+      } catch (SQLException e) {
+        throw new TransactionSystemException("a QueueBox call in a callback was not committed", e);
       }
     }
   }

@@ -12,6 +12,7 @@ import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.support.DefaultTransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
 
 /**
  * Records which transactions have ended. Spring lets a method that an AFTER_COMMIT listener calls
@@ -34,9 +35,23 @@ final class TransactionStages implements BeanPostProcessor {
     // A manager that is not a bean is not watched. Spring ends synchronization before it calls
     // the listeners, but does not tell which transaction they belong to.
     boolean inListener =
-        TransactionSynchronizationManager.isActualTransactionActive()
-            && !TransactionSynchronizationManager.isSynchronizationActive();
+        !TransactionSynchronizationManager.isSynchronizationActive() && mayHaveEnded(holder);
     return stages.getOrDefault(holder, inListener ? Stage.IN_DOUBT : Stage.OPEN);
+  }
+
+  /**
+   * Returns whether a transaction that looks open may have ended. A method that a listener calls
+   * restarts synchronization, so if the manager is not watched, only the stack shows the listener.
+   */
+  boolean mayHaveEnded(Object holder) {
+    return !stages.containsKey(holder)
+        && StackWalker.getInstance()
+            .walk(frames -> frames.anyMatch(TransactionStages::callsListeners));
+  }
+
+  private static boolean callsListeners(StackWalker.StackFrame frame) {
+    return frame.getClassName().equals(TransactionSynchronizationUtils.class.getName())
+        && frame.getMethodName().equals("invokeAfterCompletion");
   }
 
   @Override
