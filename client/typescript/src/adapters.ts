@@ -120,8 +120,9 @@ export function fromMssql(source: {
 
 interface KnexTransaction {
   raw(sql: string, values: SqlValue[]): PromiseLike<unknown>;
-  isCompleted?(): boolean;
-  commit?(): unknown;
+  isCompleted?: () => boolean;
+  commit?: (value?: unknown) => unknown;
+  rollback?: (error?: unknown) => unknown;
   executionPromise?: Promise<unknown>;
   parentTransaction?: KnexTransaction;
 }
@@ -138,7 +139,8 @@ export function fromKnex(trx: KnexTransaction, dialect: Dialect): Database {
     async run(sql, values) {
       const [strings, ...ordered] = template(sql, values);
       try {
-        return await trx.raw(strings.join("?"), ordered).then((raw) => rowsOf(dialect, raw));
+        const running = trx.raw(strings.join("?"), ordered).then((raw) => rowsOf(dialect, raw));
+        return await beforeCommit(trx, running);
       } catch (error) {
         // Knex puts the statement, with its values, before the driver's message.
         if (error instanceof Error) error.message = error.message.split(" - ").at(-1)!;
@@ -154,9 +156,30 @@ export function fromKnex(trx: KnexTransaction, dialect: Dialect): Database {
     onRollback(undo) {
       for (let t: KnexTransaction | undefined = trx; t; t = t.parentTransaction) {
         t.executionPromise?.catch(undo);
+        // The promise resolves after a rollback without an error.
+        const { rollback } = t;
+        if (!rollback) continue;
+        const ended = t.isCompleted;
+        t.rollback = (error) => {
+          if (!ended?.()) undo();
+          return rollback(error);
+        };
       }
     },
   };
+}
+
+/** Knex sends a commit at once, but other statements a little later. Makes the commit wait. */
+async function beforeCommit<T>(trx: KnexTransaction, running: PromiseLike<T>): Promise<T> {
+  const { commit } = trx;
+  if (!commit) return running;
+  const delayed = (value?: unknown) => Promise.allSettled([running]).then(() => commit(value));
+  trx.commit = delayed;
+  try {
+    return await running;
+  } finally {
+    if (trx.commit === delayed) trx.commit = commit;
+  }
 }
 
 /** SQL Server has no read-only transactions, so Knex's own commit must fail instead. */

@@ -35,8 +35,11 @@ export class Encoding<T> {
     if (this.schema) await this.decode(field, data);
   }
 
-  /** Validates without waiting, because a transaction could end in the meantime. */
-  validateNow(field: string, data: Uint8Array): void {
+  /**
+   * Validates without waiting, because a transaction could end in the meantime. If the schema is
+   * asynchronous, it returns the verdict as a promise, which the caller can await later.
+   */
+  validateNow(field: string, data: Uint8Array): Promise<unknown> | undefined {
     if (!this.schema) return;
     let result;
     try {
@@ -45,12 +48,12 @@ export class Encoding<T> {
       throw undecodable(field, error);
     }
     if (!("then" in result)) return void valueOf(field, result);
-    result.catch(() => {});
-    throw invalid(
-      field,
-      "has an asynchronous schema, which a database call cannot wait for; " +
-        "validate the value first, and use a queue object without the schema",
+    const verdict = result.then(
+      (outcome) => valueOf(field, outcome),
+      (error) => Promise.reject(undecodable(field, error)),
     );
+    verdict.catch(() => {});
+    return verdict;
   }
 
   #parse(data: Uint8Array): StandardSchemaV1.Result<T> | Promise<StandardSchemaV1.Result<T>> {

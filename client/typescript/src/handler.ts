@@ -8,7 +8,8 @@ import { deadLetter, requestedBy } from "./outcomes.js";
 /**
  * Handles one message. Returning completes it and stores the value, unless that is null or
  * undefined. A value that cannot be stored is dropped, with a warning. Throwing retries the message.
- * Throw Reject, RetryAfter or Snooze for other outcomes.
+ * So does returning work that has not run, such as a generator. Throw Reject, RetryAfter or Snooze
+ * for other outcomes.
  */
 export type Handler<Data = unknown, Result = unknown> = (
   job: Job<Data>,
@@ -47,7 +48,17 @@ export async function execute<Data>(
   }
   const call = async (index: number): Promise<unknown> => {
     const layer = middleware[index];
-    return await (layer ? runMiddleware(layer, job, () => call(index + 1)) : handler(job));
+    if (layer) return await runMiddleware(layer, job, () => call(index + 1));
+    let value = await handler(job);
+    // The result of items.map(async ...) is work that has not finished, or not even begun.
+    if (Array.isArray(value) && value.some(isThenable)) value = await Promise.all(value);
+    if (Array.isArray(value) ? value.some(isLazy) : isLazy(value)) {
+      throw new TypeError(
+        "the handler returned a generator, an observable or a query builder, whose work has not " +
+          "run; run it in the handler",
+      );
+    }
+    return value;
   };
   try {
     const value = await scope.runInAsyncScope(call, undefined, 0);
@@ -57,6 +68,23 @@ export async function execute<Data>(
     if (action) return { kind: "requested", action, thrown };
     return { kind: "failed", action: { type: "retry", error: errorReport(thrown) }, thrown };
   }
+}
+
+function hasMethod(value: unknown, name: PropertyKey): boolean {
+  return typeof (value as Record<PropertyKey, unknown> | undefined)?.[name] === "function";
+}
+
+function isThenable(value: unknown): boolean {
+  return hasMethod(value, "then");
+}
+
+/** Recognizes work that `await` does not start. The builders are those of Kysely and TypeORM. */
+function isLazy(value: unknown): boolean {
+  if (typeof value !== "object") return false;
+  if (hasMethod(value, "next")) return hasMethod(value, "throw");
+  if (hasMethod(value, "execute"))
+    return hasMethod(value, "compile") || hasMethod(value, "getQuery");
+  return hasMethod(value, (Symbol as { observable?: symbol }).observable ?? "@@observable");
 }
 
 /** If the middleware returns without awaiting `next`, the outcome of `next` applies instead. */

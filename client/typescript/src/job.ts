@@ -95,17 +95,29 @@ export class JobState {
     }
   }
 
-  /** Encodes a completion in a transaction, which must not wait. */
-  encodeNow(value: unknown): Completion {
+  /**
+   * Encodes a completion in a transaction, which must not wait. `validated` rejects if an
+   * asynchronous schema refuses a part of it.
+   */
+  encodeNow(value: unknown): { completion: Completion; validated: () => Promise<void> } {
     const { followUps } = this;
+    let verdicts: (Promise<unknown> | undefined)[];
     try {
-      for (const followUp of followUps) followUp.validateNow();
+      verdicts = followUps.map((followUp) => followUp.validateNow());
     } catch (error) {
       throw invalidFollowUp(error);
     }
     const result = this.#encodeResult(value);
-    if (result) this.results.validateNow("result", result);
-    return { type: "complete", result, followUps };
+    const resultVerdict = result && this.results.validateNow("result", result);
+    const validated = async () => {
+      try {
+        for (const verdict of verdicts) await verdict;
+      } catch (error) {
+        throw invalidFollowUp(error);
+      }
+      await resultVerdict;
+    };
+    return { completion: { type: "complete", result, followUps }, validated };
   }
 
   #encodeResult(value: unknown): Uint8Array | undefined {

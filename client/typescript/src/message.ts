@@ -193,8 +193,8 @@ export interface Outgoing {
   contentType: string;
   /** Rejects if the payload does not match the queue's schema. */
   validate(): Promise<void>;
-  /** Throws instead, and also if the schema is asynchronous. */
-  validateNow(): void;
+  /** Throws instead. Only an asynchronous schema returns a promise. */
+  validateNow(): Promise<unknown> | undefined;
   /** Starts declaring the queue's settings in the background, if it has any. */
   declare(): void;
 }

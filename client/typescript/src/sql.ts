@@ -45,7 +45,8 @@ export interface CompleteOptions {
 /**
  * Enqueues a message in the transaction `tx`, and rejects if that is not open. It needs no server,
  * and the queue need not exist yet. If the message is refused, a commit stores all of your rows or
- * none. Roll back after any other error. The queue's schema must be synchronous.
+ * none. Roll back after any other error, including that of an asynchronous schema, for which the
+ * statement does not wait.
  */
 export function enqueueInTransaction<Input>(
   tx: Database,
@@ -80,11 +81,15 @@ async function enqueue<Input>(
   v.check("queue", queue, v.queue);
   const { client } = queue;
   const message = queue.prepare(data, options);
-  message.validateNow();
+  const verdict = message.validateNow();
   const guarded = needsTransaction && needsGuard(db);
+  // Without a transaction, nothing can overtake the statement, and nothing could undo it.
+  if (verdict && isOpen(db) === false) await verdict;
   if (client.recorder) {
     const { undo } = client.recorder(message);
     db.onRollback?.(undo);
+    verdict?.catch(undo);
+    await verdict;
     return { idempotencyKey: keyOf(message) };
   }
   return client.tracer.send(queue.queueName, 1, async () => {
@@ -96,6 +101,7 @@ async function enqueue<Input>(
       throw translate(db, error);
     });
     checkGuard(db, results);
+    await verdict;
     return { idempotencyKey: row.options.idempotency_key };
   });
 }
@@ -121,25 +127,31 @@ export async function completeInTransaction(
   state?.beginTransaction();
   checkAdapter(tx);
   const guarded = needsGuard(tx);
-  let sent = false;
+  let running = false;
   try {
     if (!state) throw v.invalid("job", "must be the object from a Worker or from queue.claim()");
     v.checkOptions(options, { result: v.anything });
-    const completion = state.encodeNow(options.result);
+    const { completion, validated } = state.encodeNow(options.result);
     const { handle } = state;
-    if (!handle) return void (state.simulated = completion);
+    if (!handle) {
+      await validated();
+      state.simulated = completion;
+      return;
+    }
     handle.thread.poll();
     handle.checkHeld();
-    sent = true;
+    running = true;
     await handle.client.tracer.settle("complete", handle.info, () =>
       complete(tx, guarded, handle, completion),
     );
+    running = false;
+    await validated();
   } catch (error) {
     const { field, code } = Object(error) as { field?: string; code?: string };
     // The transaction has ended, or another statement has aborted it (25P02).
     if (field === "db" || code === "25P02") throw error;
-    await abort(tx, sent ? error : undefined);
-    const inFollowUp = sent && code === "INVALID_ARGUMENT" && field !== "result";
+    await abort(tx, running ? error : undefined);
+    const inFollowUp = running && code === "INVALID_ARGUMENT" && field !== "result";
     throw inFollowUp ? invalidFollowUp(error) : error;
   }
 }
@@ -257,7 +269,7 @@ function checkGuard(tx: Database, results: Rows[]): void {
 
 /**
  * Keeps a transaction from committing after a failed completion. `failure` is the error of its
- * statements, if they were sent. If the caller has not waited, the transaction may have ended, and
+ * statements, if they failed. If the caller has not waited, the transaction may have ended, and
  * an abort could then reach the connection's next user.
  */
 async function abort(tx: Database, failure: unknown): Promise<void> {

@@ -45,6 +45,8 @@ const runThrowing = (error: unknown) =>
     1,
   );
 
+const asyncSchema = v.objectAsync({ id: v.number() });
+
 test("invalid arguments and unknown options name the field", async () => {
   const typo = { typo: 1 } as never;
   const cases: [string, () => unknown][] = [
@@ -103,7 +105,8 @@ test("invalid arguments and unknown options name the field", async () => {
     ],
     [
       "payload",
-      () => enqueueInTransaction(noDatabase, client.queue("q", { schema: v.objectAsync({}) }), {}),
+      () =>
+        enqueueInTransaction(noDatabase, client.queue("q", { schema: asyncSchema }), {} as never),
     ],
     ["task", () => queue.task("*").enqueue(1)],
     [
@@ -344,6 +347,40 @@ test("work is completed with its follow-ups, whatever it returns", async () => {
   }
   const run = await runHandler(queue, () => Promise.all([setImmediate(), setImmediate()]), 1);
   assert.deepEqual(run, { outcome: "complete", result: [null, null], followUps: [] });
+});
+
+test("a handler that returns work that has not run is retried", async () => {
+  function* generator() {
+    yield 1;
+  }
+  async function* asyncGenerator() {
+    yield await setImmediate();
+  }
+  const builder = { execute: fail, compile: fail };
+  const lazy = [generator(), asyncGenerator(), builder, [builder], { "@@observable": fail }];
+  for (const value of lazy) {
+    const { outcome, error } = await runHandler(queue, () => value, 1);
+    assert.equal(outcome, "retry");
+    assert.match(error!, /has not run/);
+  }
+});
+
+test("a returned array of promises is awaited", async () => {
+  const query = { then: (resolve: (value: number) => void) => resolve(2) };
+  const { result } = await runHandler(queue, () => [Promise.resolve(1), query], 1);
+  assert.deepEqual(result, [1, 2]);
+  const { outcome } = await runHandler(queue, () => [Promise.reject(new Error("failed"))], 1);
+  assert.equal(outcome, "retry");
+});
+
+test("a completion in a transaction accepts a follow-up with an asynchronous schema", async () => {
+  const next = client.queue("next", { schema: asyncSchema });
+  const handler = (job: Job) => {
+    job.followUp(next, job.data as never);
+    return completeInTransaction(noDatabase, job);
+  };
+  assert.equal((await runHandler(queue, handler, { id: 1 })).outcome, "complete");
+  assert.equal((await runHandler(queue, handler, {})).reasonCode, "invalid_follow_up");
 });
 
 test("an application's own client can record its enqueues", async () => {

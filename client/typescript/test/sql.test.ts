@@ -205,6 +205,17 @@ for (const engine of ["postgres", "mysql"] as const) {
       assert.equal((await sent.state()).state, "PROCESSING");
     });
 
+    await t.test("nothing commits after an asynchronous schema refuses a follow-up", async () => {
+      const { queue, sent, job } = await claimOne();
+      const validate = () => Promise.resolve({ issues: [{ message: "invalid" }] });
+      const schema = { "~standard": { version: 1, vendor: "test", validate } } as const;
+      job.followUp(queue.task<unknown>("next", { schema }), 1);
+      await sql("BEGIN");
+      await assert.rejects(completeInTransaction(db, job), /does not match the schema/);
+      await sql("COMMIT");
+      assert.equal((await sent.state()).state, "PROCESSING");
+    });
+
     await t.test("a completion carries 1,000 follow-ups", async () => {
       const { queue, job } = await claimOne();
       for (let n = 0; n < 1000; n++) job.followUp(queue, n);

@@ -29,6 +29,8 @@ type Begin = (work: Work) => Promise<unknown>;
 
 interface Library {
   begin: Begin;
+  /** Ends a transaction by an explicit call, straight after `work` has returned. */
+  explicit?(work: (tx: qb.Database) => void, end: "commit" | "rollback"): Promise<unknown>;
   /** Adapts something that is not a transaction. */
   outside(): qb.Database;
   end(): Promise<unknown>;
@@ -105,6 +107,11 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
     const db = knex({ client: engine === "mysql" ? "mysql2" : "pg", connection: url });
     return {
       begin: nesting<knex.Knex.Transaction>(db, (trx) => qb.fromKnex(trx, engine)),
+      async explicit(work, end) {
+        const trx = await db.transaction();
+        work(qb.fromKnex(trx, engine));
+        await trx[end]();
+      },
       outside: () => qb.fromKnex(db, engine),
       end: () => db.destroy(),
     };
@@ -116,11 +123,21 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
         ? new kysely.MysqlDialect({ pool: mysqlCallbacks.createPool(url) as never })
         : new kysely.PostgresDialect({ pool: new pg.Pool({ connectionString: url }) });
     const db = new kysely.Kysely<object>({ dialect, plugins: [new kysely.CamelCasePlugin()] });
+    type Controlled = typeof db & Record<"commit" | "rollback", () => { execute(): Promise<void> }>;
+    const controlled = db as unknown as { startTransaction?(): { execute(): Promise<Controlled> } };
     return {
       begin: (work) =>
         db
           .transaction()
           .execute((trx) => withSavepoints(qb.fromKysely(trx, engine, kysely.sql), work)),
+      // Kysely 0.28 added these transactions.
+      explicit:
+        controlled.startTransaction &&
+        (async (work, end) => {
+          const trx = await controlled.startTransaction!().execute();
+          work(qb.fromKysely(trx, engine, kysely.sql));
+          await trx[end]().execute();
+        }),
       outside: () => qb.fromKysely(db, engine, kysely.sql),
       end: () => db.destroy(),
     };
@@ -162,6 +179,13 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
     const db = await new DataSource({ type: engine, url }).initialize();
     return {
       begin: nesting<typeof db.manager>(db, (manager) => qb.fromTypeOrm(manager, engine)),
+      async explicit(work, end) {
+        const runner = db.createQueryRunner();
+        await runner.startTransaction();
+        work(qb.fromTypeOrm(runner, engine));
+        await runner[`${end}Transaction`]();
+        await runner.release();
+      },
       outside: () => qb.fromTypeOrm(db.manager, engine),
       end: () => db.destroy(),
     };
@@ -178,9 +202,14 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
   },
 };
 
-/** A validator must not delay the statement. */
-const anyValue = {
-  "~standard": { version: 1, vendor: "test", validate: (value: unknown) => ({ value }) },
+/** A validator must not delay the statement, even if it is asynchronous. */
+const anyNumber = {
+  "~standard": {
+    version: 1,
+    vendor: "test",
+    validate: async (value: unknown) =>
+      typeof value === "number" ? { value } : { issues: [{ message: "not a number" }] },
+  },
 } as const;
 
 const wait = { waitMs: support.hang.timeoutMs };
@@ -208,7 +237,7 @@ for (const engine of ["postgres", "mysql"] as const) {
     await support.migrate(url);
     const { sql } = await support.connectDatabase(url);
     const incoming = engine === "postgres" ? "queuebox.incoming" : "incoming";
-    const queue = support.connect("127.0.0.1:1").client.queue("orders", { schema: anyValue });
+    const queue = support.connect("127.0.0.1:1").client.queue("orders", { schema: anyNumber });
 
     /** Counts and deletes the committed messages. */
     async function take(): Promise<number> {
@@ -218,8 +247,33 @@ for (const engine of ["postgres", "mysql"] as const) {
     }
 
     for (const { name, open } of librariesOf(engine)) {
-      const { begin, outside, end } = await open(url.split("?")[0]!, engine);
+      const { begin, explicit, outside, end } = await open(url.split("?")[0]!, engine);
       support.cleanups.push(end);
+
+      if (explicit) {
+        await t.test(`${name}: an explicit commit does not overtake an enqueue`, async () => {
+          for (const end of ["commit", "rollback"] as const) {
+            const calls: Promise<unknown>[] = [];
+            await explicit((tx) => {
+              for (const n of [1, 2])
+                calls.push(qb.enqueueInTransaction(tx, queue, n).catch(() => {}));
+            }, end);
+            await Promise.all(calls);
+            assert.equal(await take(), end === "commit" ? 2 : 0);
+          }
+        });
+      }
+
+      await t.test(`${name}: an asynchronous schema refuses an invalid message`, async () => {
+        const refused = { field: "payload" };
+        await assert.rejects(
+          begin((tx) => qb.enqueueInTransaction(tx, queue, "x" as never)),
+          refused,
+        );
+        if (outside().kind === "pool")
+          await assert.rejects(qb.enqueueInDatabase(outside(), queue, "x" as never), refused);
+        assert.equal(await take(), 0);
+      });
 
       await t.test(`${name}: a message shares the fate of its transaction`, async () => {
         for (const enqueue of [qb.enqueueInTransaction, qb.enqueueInDatabase]) {
@@ -287,6 +341,8 @@ for (const engine of ["postgres", "mysql"] as const) {
             await assert.rejects(nest((inner) => send("inner rollback")(inner).then(soldOut)));
           });
           await assert.rejects(begin(soldOut));
+          if (name === "Knex")
+            await explicit!((tx) => void send("explicit rollback")(tx), "rollback");
           assert.deepEqual(
             client.enqueued.map(({ data }) => data),
             ["kept"],
