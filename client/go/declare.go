@@ -151,7 +151,7 @@ type declaration struct {
 // declareInBackground starts to declare a producer's settings, unless the client has already done
 // so. The client keeps the record, because a program may make a Queue for each enqueue.
 //
-//nolint:contextcheck // the declaration outlives the enqueue
+//nolint:contextcheck,nolintlint // the declaration outlives the enqueue
 func (c *Client) declareInBackground(queue string, s *QueueSettings) {
 	if c == nil || s == nil {
 		return
@@ -184,7 +184,7 @@ const declarationGrace = 2 * time.Second
 // awaitDeclarations lets the settings of a short program apply. It gives up when the connection
 // fails. The client must be closed, so that c.declarations no longer changes.
 //
-//nolint:contextcheck // Close has no context
+//nolint:contextcheck,nolintlint // Close has no context
 func (c *Client) awaitDeclarations() {
 	ctx, cancel := context.WithTimeout(c.lifetime, declarationGrace)
 	defer cancel()

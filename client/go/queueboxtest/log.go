@@ -104,7 +104,7 @@ func (t *commitTable) insert(ctx context.Context, tx queuebox.Tx) (int64, error)
 	return row, outbox.Execute(ctx, []clienttx.Statement{{SQL: fmt.Sprintf("INSERT INTO %s VALUES (%d)", t.name, row)}})
 }
 
-//nolint:contextcheck // a test may read its messages after its context has ended
+//nolint:contextcheck,nolintlint // a test may read its messages after its context has ended
 func (t *commitTable) committed(row int64) bool {
 	var count int
 	query := fmt.Sprintf("SELECT count(*) FROM %s WHERE n = %d", t.name, row) //nolint:gosec // neither value is input

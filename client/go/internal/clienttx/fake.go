@@ -9,7 +9,7 @@ import (
 
 // IsFake reports whether h comes from package queueboxtest, so that no database knows its message.
 //
-//nolint:contextcheck // only reads a value
+//nolint:contextcheck,nolintlint // only reads a value
 func IsFake(h *queuebox.Handle) bool { return faketx.From(h.Context()) != nil }
 
 // SettleFake settles a fake handle. It calls commit to run the application's part of the
