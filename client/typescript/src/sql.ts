@@ -45,8 +45,8 @@ export interface CompleteOptions {
 /**
  * Enqueues a message in the transaction `tx`, and rejects if that is not open. It needs no server,
  * and the queue need not exist yet. If the message is refused, a commit stores all of your rows or
- * none. Roll back after any other error, including that of an asynchronous schema, for which the
- * statement does not wait.
+ * none. An asynchronous schema that refuses it aborts the transaction. Roll back after any other
+ * error.
  */
 export function enqueueInTransaction<Input>(
   tx: Database,
@@ -101,7 +101,10 @@ async function enqueue<Input>(
       throw translate(db, error);
     });
     checkGuard(db, results);
-    await verdict;
+    await verdict?.catch(async (error: unknown) => {
+      await abort(db, undefined); // the statement did not wait for the schema
+      throw error;
+    });
     return { idempotencyKey: row.options.idempotency_key };
   });
 }
@@ -268,7 +271,7 @@ function checkGuard(tx: Database, results: Rows[]): void {
 }
 
 /**
- * Keeps a transaction from committing after a failed completion. `failure` is the error of its
+ * Keeps a transaction from committing after a failed call. `failure` is the error of its
  * statements, if they failed. If the caller has not waited, the transaction may have ended, and
  * an abort could then reach the connection's next user.
  */

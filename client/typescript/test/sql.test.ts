@@ -216,6 +216,18 @@ for (const engine of ["postgres", "mysql"] as const) {
       assert.equal((await sent.state()).state, "PROCESSING");
     });
 
+    await t.test("nothing commits after an asynchronous schema refuses a message", async () => {
+      const { queue } = await claimOne();
+      const validate = () => Promise.resolve({ issues: [{ message: "invalid" }] });
+      const schema = { "~standard": { version: 1, vendor: "test", validate } } as const;
+      const task = queue.task<unknown>("next", { schema });
+      await sql("BEGIN");
+      const call = enqueueInTransaction(db, task, 1, { idempotencyKey: "invalid" });
+      await assert.rejects(call, /does not match the schema/);
+      await sql("COMMIT");
+      await assert.rejects(queue.state({ idempotencyKey: "invalid" }), { code: "NOT_FOUND" });
+    });
+
     await t.test("a completion carries 1,000 follow-ups", async () => {
       const { queue, job } = await claimOne();
       for (let n = 0; n < 1000; n++) job.followUp(queue, n);
