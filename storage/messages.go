@@ -447,7 +447,7 @@ type RenewResult struct {
 	Now   time.Time
 }
 
-// CodeUnhandled is the reason code of a message for which its last worker had no handler (S19).
+// CodeUnhandled is the reason code of a message for which its last worker had no handler.
 const CodeUnhandled = "unhandled"
 
 // Settlement is a request to complete, retry, dead-letter or release a claimed message.
