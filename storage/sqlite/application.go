@@ -59,8 +59,8 @@ func (c contents) obstacle(share bool) (problem, remedy string) {
 	case c.installed:
 		return "", ""
 	case len(c.matching) > 0:
-		return "the file already uses names that QueueBox needs: " + strings.Join(c.matching, ", "),
-			"rename those objects, or give QueueBox a file of its own"
+		return "another program or an earlier development build already uses names that QueueBox needs: " + strings.Join(c.matching, ", "),
+			"rename those objects, or give QueueBox an empty database"
 	case c.others > 0 && !share:
 		return "the file has tables from another program and no QueueBox schema",
 			"check --storage; to add QueueBox's tables to this file, run queuebox-server migrate"
