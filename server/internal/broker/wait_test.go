@@ -180,6 +180,7 @@ func TestM3RefusedRowYieldsToALaterMessageWithItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		h.Fill("q", 0)
+		synctest.Wait() // the replica's first ingestion would accept the row
 		h.Refuse("q", 1)
 		target := api.Target{Queue: "q", IdempotencyKey: "k1"}
 		res, err := h.WaitMessage(t.Context(), access.Caller{}, target, 0)
