@@ -128,7 +128,7 @@ var assumptions = []assumption{
 	},
 	{
 		name: "a locking read skips a row that is being written",
-		hold: writeFirst, probe: firstReady("READPAST, READCOMMITTEDLOCK, ROWLOCK"), want: "1002",
+		hold: writeFirst, probe: firstReady("READPAST, READCOMMITTEDLOCK"), want: "1002",
 	},
 	{
 		name: "a claim skips a row that is being written",
@@ -146,7 +146,7 @@ var assumptions = []assumption{
 	},
 	{
 		name: "a locking read waits for a row that is being deleted",
-		hold: deleteFirst, probe: "SELECT id FROM queuebox.message WITH (READCOMMITTEDLOCK, ROWLOCK) WHERE id = 1001;", want: lockTimeout,
+		hold: deleteFirst, probe: "SELECT id FROM queuebox.message WITH (READCOMMITTEDLOCK) WHERE id = 1001;", want: lockTimeout,
 	},
 	{
 		name:  "a shared lock in one index blocks the row's deletion",

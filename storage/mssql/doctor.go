@@ -23,7 +23,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 	d := &doctor.Database{
 		Query: t.textQuery(db), Schema: expected, UnixTime: "DATEDIFF_BIG(second, '19700101', SYSUTCDATETIME())",
 		Age: "DATEDIFF_BIG(second, %s, SYSUTCDATETIME())", Seconds: "(%s_us / 1000000)",
-		SkipLocked: "WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK)",
+		SkipLocked: "WITH (READPAST, READCOMMITTEDLOCK)",
 	}
 	var faults doctor.Startup
 	var server serverInfo

@@ -292,6 +292,9 @@ func hints(f file, _ want, l dbSchema) []string {
 		if has("UPDLOCK") && !has("ROWLOCK") {
 			found = append(found, tb.name+": UPDLOCK without ROWLOCK may lock a page, which READPAST does not skip")
 		}
+		if has("ROWLOCK") && (has("READCOMMITTEDLOCK") || has("NOLOCK")) {
+			found = append(found, tb.name+": the manual allows only one granularity hint")
+		}
 		if has("READPAST") && !has("UPDLOCK") && !has("READCOMMITTEDLOCK") {
 			found = append(found, tb.name+": READPAST without READCOMMITTEDLOCK is ignored or fails if READ_COMMITTED_SNAPSHOT is on")
 		}

@@ -49,7 +49,7 @@ var wants = map[string]want{
 	"key_add":      {kinds: "INSERT SELECT", locks: "ordering_key", params: "list", result: change},
 	"key_status": {
 		kinds: "SELECT", params: "list", result: rows,
-		locks:      "queue NOLOCK, dead NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK, ordering_key NOLOCK, message NOLOCK, message NOLOCK",
+		locks:      "queue NOLOCK, dead NOLOCK, message READPAST READCOMMITTEDLOCK, ordering_key NOLOCK, message NOLOCK, message NOLOCK",
 		exemptions: map[string]string{"hints": "only the holder of the key lock adds, removes or parks the key's messages; later statements detect a missed head"},
 	},
 	"key_heads":    {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
@@ -79,14 +79,14 @@ var wants = map[string]want{
 	// lock changes.
 	"batch_add":              {kinds: "INSERT SELECT", locks: "batch", params: "list", result: change},
 	"batch_delete":           {kinds: "DELETE SELECT", locks: "batch ROWLOCK", params: "name queue_id", result: change},
-	"batch_incoming":         {kinds: "SELECT", locks: "queue NOLOCK, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit name queue_id", result: rows},
-	"batch_incoming_by_name": {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit name queue", result: rows},
+	"batch_incoming":         {kinds: "SELECT", locks: "queue NOLOCK, incoming READPAST READCOMMITTEDLOCK", params: "limit name queue_id", result: rows},
+	"batch_incoming_by_name": {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK", params: "limit name queue", result: rows},
 	"batch_lock":             {kinds: "SELECT", locks: "batch UPDLOCK ROWLOCK", params: "list", result: rows},
-	"batch_peek":             {kinds: "SELECT", locks: "batch READPAST READCOMMITTEDLOCK ROWLOCK", params: "list", result: rows},
-	"batch_read":             {kinds: "SELECT", locks: "batch READCOMMITTEDLOCK ROWLOCK", params: "list", result: rows},
+	"batch_peek":             {kinds: "SELECT", locks: "batch READPAST READCOMMITTEDLOCK", params: "list", result: rows},
+	"batch_read":             {kinds: "SELECT", locks: "batch READCOMMITTEDLOCK", params: "list", result: rows},
 	"batch_save":             {kinds: "UPDATE SELECT", locks: "batch ROWLOCK", params: "list", result: change},
 	"batch_incoming_inherited": {
-		kinds: "SELECT", locks: "queue NOLOCK, incoming READPAST READCOMMITTEDLOCK ROWLOCK, incoming NOLOCK", params: "limit name queue_id", result: rows,
+		kinds: "SELECT", locks: "queue NOLOCK, incoming READPAST READCOMMITTEDLOCK, incoming NOLOCK", params: "limit name queue_id", result: rows,
 		exemptions: map[string]string{"hints": "the read shows only whether a committed row has inherited its batch, which never changes"},
 	},
 	"batches_next_wake": {
@@ -173,7 +173,7 @@ var wants = map[string]want{
 	"groups_claimed":    {kinds: "SELECT", locks: "queue NOLOCK, ordering_key NOLOCK", params: "list", result: rows},
 	"queue_change_keys": {kinds: "UPDATE SELECT", locks: "queue ROWLOCK", params: "queue_id", result: change},
 	// An uncommitted version would let the sweep advance with the earlier settings (G5).
-	"queues_changed":     {kinds: "SELECT", locks: "queue READPAST READCOMMITTEDLOCK ROWLOCK INDEX(QUEUE_CHANGED)", result: rows},
+	"queues_changed":     {kinds: "SELECT", locks: "queue READPAST READCOMMITTEDLOCK INDEX(QUEUE_CHANGED)", result: rows},
 	"queue_keys_advance": {kinds: "UPDATE SELECT", locks: "queue ROWLOCK", params: "after done queue_id version", result: change},
 	"keyed_queues": {
 		kinds: "SELECT", locks: "queue NOLOCK, ordering_key NOLOCK", result: rows,
@@ -193,7 +193,7 @@ var wants = map[string]want{
 	},
 	"replace_find_refused": {
 		kinds: "SELECT", params: "name queue_id seq", result: rows,
-		locks: "queue NOLOCK, incoming READCOMMITTEDLOCK ROWLOCK, queue NOLOCK, incoming READPAST READCOMMITTEDLOCK ROWLOCK",
+		locks: "queue NOLOCK, incoming READCOMMITTEDLOCK, queue NOLOCK, incoming READPAST READCOMMITTEDLOCK",
 	},
 	"replace_later":      {kinds: "UPDATE SELECT", locks: "ordering_key ROWLOCK", params: "list", result: change},
 	"replace_lock_dead":  {kinds: "SELECT", locks: "dead UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
@@ -212,12 +212,12 @@ var wants = map[string]want{
 	// live message that is being written, but wait for writes to the settlement history and to
 	// finished messages.
 	"diagnose_live": {
-		kinds: "SELECT", locks: "message NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list", result: rows,
+		kinds: "SELECT", locks: "message NOLOCK, message READPAST READCOMMITTEDLOCK", params: "list", result: rows,
 		exemptions: map[string]string{"hints": keyedForGood},
 	},
-	"diagnose_history":  {kinds: "SELECT", locks: "settlement READCOMMITTEDLOCK ROWLOCK, queue NOLOCK", params: "list", result: rows},
-	"diagnose_finished": {kinds: "SELECT", locks: "completed READCOMMITTEDLOCK ROWLOCK, queue NOLOCK, dead READCOMMITTEDLOCK ROWLOCK, queue NOLOCK", params: "list", result: rows},
-	"diagnose_others":   {kinds: "SELECT", locks: "queue NOLOCK, settlement READCOMMITTEDLOCK ROWLOCK", params: "list", result: rows},
+	"diagnose_history":  {kinds: "SELECT", locks: "settlement READCOMMITTEDLOCK, queue NOLOCK", params: "list", result: rows},
+	"diagnose_finished": {kinds: "SELECT", locks: "completed READCOMMITTEDLOCK, queue NOLOCK, dead READCOMMITTEDLOCK, queue NOLOCK", params: "list", result: rows},
+	"diagnose_others":   {kinds: "SELECT", locks: "queue NOLOCK, settlement READCOMMITTEDLOCK", params: "list", result: rows},
 
 	// Messages that finish without a settlement (C18, E7, S14) are locked without waiting, copied
 	// to the dead table and deleted.
@@ -245,7 +245,7 @@ var wants = map[string]want{
 
 	// Cancel (S14) and Revoke (S8). An earlier statement has locked the row.
 	"cancel_request": {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "id queue_id", result: change},
-	"key_position":   {kinds: "SELECT", locks: "idempotency_key READCOMMITTEDLOCK ROWLOCK", params: "name queue_id", result: rows},
+	"key_position":   {kinds: "SELECT", locks: "idempotency_key READCOMMITTEDLOCK", params: "name queue_id", result: rows},
 	"revoke_read":    {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK", params: "id queue_id", result: rows},
 	"revoke_requeue": {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "id queue_id refund token now", result: change, fenced: true},
 
@@ -273,8 +273,8 @@ var wants = map[string]want{
 	},
 	"message_states": {
 		kinds: "DECLARETABLEVARIABLE DECLARETABLEVARIABLE INSERT DELETE DELETE DELETE DELETE DELETE DELETE SELECT", params: "list", result: rows,
-		locks: "message READPAST READCOMMITTEDLOCK ROWLOCK, message NOLOCK, message READCOMMITTEDLOCK ROWLOCK, " +
-			"completed READCOMMITTEDLOCK ROWLOCK, queue NOLOCK, dead READCOMMITTEDLOCK ROWLOCK, queue NOLOCK, message READCOMMITTEDLOCK ROWLOCK",
+		locks: "message READPAST READCOMMITTEDLOCK, message NOLOCK, message READCOMMITTEDLOCK, " +
+			"completed READCOMMITTEDLOCK, queue NOLOCK, dead READCOMMITTEDLOCK, queue NOLOCK, message READCOMMITTEDLOCK",
 		exemptions: map[string]string{"hints": "an uncommitted settlement is reported as processing (E1)"},
 	},
 
@@ -282,25 +282,25 @@ var wants = map[string]want{
 	// rows that the transaction has already locked.
 	"claim_poll": {
 		kinds: "SELECT", params: "queue_id neg_priority ready_time first_neg_priority last_neg_priority claim_ids", result: rows,
-		locks: "claim_call READCOMMITTEDLOCK ROWLOCK, queue NOLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_DELAYED), " + readRange + readRange + readRange,
+		locks: "claim_call READCOMMITTEDLOCK, queue NOLOCK, message READPAST READCOMMITTEDLOCK INDEX(MESSAGE_DELAYED), " + readRange + readRange + readRange,
 	},
 	// The periodic search for messages that claims have missed (W7) skips rows that are being
 	// written.
-	"probe_leases":        {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time now", result: rows},
-	"probe_ready":         {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time", result: rows},
-	"probe_priority":      {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority", result: rows},
+	"probe_leases":        {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time now", result: rows},
+	"probe_ready":         {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time", result: rows},
+	"probe_priority":      {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority", result: rows},
 	"claim_lock":          {kinds: "SELECT", locks: lockRange + lockRange, params: "queue_id neg_priority ready_time last_neg_priority limit", result: rows},
 	"claim_unleased":      {kinds: "SELECT", locks: readRange + readRange, params: "queue_id neg_priority ready_time last_neg_priority limit", result: rows},
 	"claim_due":           {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id now limit", result: rows},
-	"claim_due_priority":  {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_DUE)", params: "queue_id neg_priority last_neg_priority", result: rows},
+	"claim_due_priority":  {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK INDEX(MESSAGE_DUE)", params: "queue_id neg_priority last_neg_priority", result: rows},
 	"claim_due_level":     {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_DUE)", params: "queue_id now limit neg_priority", result: rows},
 	"claim_due_range":     {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_DUE)", params: "queue_id now limit neg_priority last_neg_priority", result: rows},
-	"claim_next":          {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id now", result: rows},
+	"claim_next":          {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id now", result: rows},
 	"claim_expired":       {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list max_attempt_us", result: change},
 	"claim_move":          {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 	"claim_lease":         {kinds: "DECLAREVARIABLE UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 	"claim_read":          {kinds: "SELECT", locks: "ordering_key NOLOCK, message ROWLOCK", params: "list", result: rows},
-	"claim_replay":        {kinds: "SELECT", locks: "ordering_key NOLOCK, message READCOMMITTEDLOCK ROWLOCK", params: "queue_id list", result: rows},
+	"claim_replay":        {kinds: "SELECT", locks: "ordering_key NOLOCK, message READCOMMITTEDLOCK", params: "queue_id list", result: rows},
 	"claim_call_lock":     {kinds: "SELECT", locks: "claim_call UPDLOCK ROWLOCK", params: "queue_id list", result: rows},
 	"claim_call_add":      {kinds: "INSERT SELECT", locks: "claim_call", params: "queue_id list", result: change},
 	"claim_call_replayed": {kinds: "UPDATE SELECT", locks: "claim_call ROWLOCK", params: "queue_id list", result: change},
@@ -323,7 +323,7 @@ var wants = map[string]want{
 	"renew":            {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
 	"renew_checkpoint": {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
 	"renewed":          {kinds: "SELECT", locks: "message ROWLOCK", params: "list", result: rows},
-	"check_claims":     {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list", result: rows},
+	"check_claims":     {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK", params: "list", result: rows},
 
 	// Queues. A row lock serializes queue creation.
 	"queue_create_lock": {kinds: "SELECT", locks: "job_lock UPDLOCK ROWLOCK", result: rows},
@@ -368,9 +368,9 @@ var wants = map[string]want{
 
 	"find_live":            {kinds: snapshotRead, locks: "databases, message INDEX(MESSAGE_ID), ordering_key NOLOCK", params: "first last statuses " + filterParams, result: rows, exemptions: map[string]string{"alike": searchedInGo}},
 	"find_live_by_id":      {kinds: snapshotRead, locks: "databases, message, ordering_key NOLOCK", params: "list statuses " + filterParams, result: rows, exemptions: map[string]string{"alike": searchedInGo}},
-	"find_completed":       {kinds: "SELECT", locks: "completed READCOMMITTEDLOCK ROWLOCK INDEX(COMPLETED_ID)", params: "first last " + finishedParams, result: rows, exemptions: map[string]string{"alike": searchedInGo}},
+	"find_completed":       {kinds: "SELECT", locks: "completed READCOMMITTEDLOCK INDEX(COMPLETED_ID)", params: "first last " + finishedParams, result: rows, exemptions: map[string]string{"alike": searchedInGo}},
 	"find_completed_by_id": {kinds: snapshotRead, locks: "databases, completed", params: "list " + finishedParams, result: rows, exemptions: map[string]string{"alike": searchedInGo}},
-	"find_dead":            {kinds: "SELECT", locks: "dead READCOMMITTEDLOCK ROWLOCK INDEX(DEAD_QUEUE)", params: "first last statuses dead_reasons " + finishedParams, result: rows, exemptions: map[string]string{"alike": searchedInGo}},
+	"find_dead":            {kinds: "SELECT", locks: "dead READCOMMITTEDLOCK INDEX(DEAD_QUEUE)", params: "first last statuses dead_reasons " + finishedParams, result: rows, exemptions: map[string]string{"alike": searchedInGo}},
 	"find_dead_by_id":      {kinds: snapshotRead, locks: "databases, dead", params: "list statuses dead_reasons " + finishedParams, result: rows, exemptions: map[string]string{"alike": searchedInGo}},
 
 	"page_live":             {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "first last rows", result: rows, exemptions: map[string]string{"hints": pageBounds}},
@@ -384,9 +384,9 @@ var wants = map[string]want{
 		kinds: snapshotRead, locks: "databases, message INDEX(MESSAGE_QUEUE)", params: "queue_id limit", result: rows,
 		exemptions: map[string]string{"order": "the result is discarded if it reaches the limit"},
 	},
-	"ids_completed": {kinds: "SELECT", locks: "completed READCOMMITTEDLOCK ROWLOCK INDEX(COMPLETED_FINISH)", params: "queue_id limit", result: rows},
-	"ids_cancelled": {kinds: "SELECT", locks: "dead READCOMMITTEDLOCK ROWLOCK INDEX(DEAD_FINISH)", params: "queue_id limit", result: rows},
-	"ids_marked":    {kinds: "SELECT", locks: "marked READPAST READCOMMITTEDLOCK ROWLOCK", params: "queue_id limit", result: rows},
+	"ids_completed": {kinds: "SELECT", locks: "completed READCOMMITTEDLOCK INDEX(COMPLETED_FINISH)", params: "queue_id limit", result: rows},
+	"ids_cancelled": {kinds: "SELECT", locks: "dead READCOMMITTEDLOCK INDEX(DEAD_FINISH)", params: "queue_id limit", result: rows},
+	"ids_marked":    {kinds: "SELECT", locks: "marked READPAST READCOMMITTEDLOCK", params: "queue_id limit", result: rows},
 
 	// Counts use NOLOCK, because a locking scan of 20,000 rows would constantly conflict with
 	// writers.
@@ -401,7 +401,7 @@ var wants = map[string]want{
 		params: "queue_id now limit neg_priority", result: rows, exemptions: map[string]string{"hints": counts},
 	},
 	"count_incoming": {
-		kinds: "SELECT", locks: "queue NOLOCK, incoming READPAST READCOMMITTEDLOCK ROWLOCK",
+		kinds: "SELECT", locks: "queue NOLOCK, incoming READPAST READCOMMITTEDLOCK",
 		params: "queue_id limit", result: rows,
 	},
 	"count_extent": {
@@ -441,7 +441,7 @@ var wants = map[string]want{
 
 	// Old claim_call rows are deleted once none of their messages is still claimed.
 	"maintain_calls": {
-		kinds: "SELECT", locks: "claim_call READPAST READCOMMITTEDLOCK ROWLOCK INDEX(CLAIM_CALL_TIME)", params: "after_time after_queue_id after_claim_id until limit", result: rows,
+		kinds: "SELECT", locks: "claim_call READPAST READCOMMITTEDLOCK INDEX(CLAIM_CALL_TIME)", params: "after_time after_queue_id after_claim_id until limit", result: rows,
 		exemptions: map[string]string{"ranges": breaksTies},
 	},
 	"maintain_held": {
@@ -460,7 +460,7 @@ var wants = map[string]want{
 		kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_SWEEP)", params: "queue_id after_time after now limit", result: rows,
 		exemptions: map[string]string{"hints": rechecked, "ranges": breaksTies},
 	},
-	"sweep_by_id": {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list now", result: rows},
+	"sweep_by_id": {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK", params: "list now", result: rows},
 
 	// Times are corrected under the row lock (D20).
 	"clock_last":    {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "after rows", result: rows, exemptions: map[string]string{"hints": pageBounds}},
@@ -487,7 +487,7 @@ var wants = map[string]want{
 	},
 	"limit_slots": {
 		kinds: "DECLARETABLEVARIABLE DECLARETABLEVARIABLE INSERT INSERT DELETE SELECT", params: "queue_id", result: rows,
-		locks: "claim_slot ROWLOCK, message READPAST READCOMMITTEDLOCK ROWLOCK, message NOLOCK, message READCOMMITTEDLOCK ROWLOCK",
+		locks: "claim_slot ROWLOCK, message READPAST READCOMMITTEDLOCK, message NOLOCK, message READCOMMITTEDLOCK",
 	},
 	"limit_expired":  {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"limit_slot_add": {kinds: "INSERT SELECT", locks: "claim_slot", params: "queue_id list", result: change},
@@ -500,7 +500,7 @@ var wants = map[string]want{
 	// Bulk operations check each message after locking its row. Purge skips a message whose
 	// idempotency key is locked.
 	"dead_keys": {
-		kinds: "SELECT", locks: "ordering_key NOLOCK, dead READCOMMITTEDLOCK ROWLOCK", params: "queue_id list", result: rows,
+		kinds: "SELECT", locks: "ordering_key NOLOCK, dead READCOMMITTEDLOCK", params: "queue_id list", result: rows,
 		exemptions: map[string]string{"hints": "the read only selects keys to lock; a message is skipped if its key was not locked"},
 	},
 	"bulk_lock_live":      {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "queue_id list", result: rows},
@@ -537,25 +537,25 @@ var wants = map[string]want{
 	},
 
 	// Client transactions (E12). Uncommitted rows and rows locked by another replica are skipped.
-	"ingest_scan":              {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK INDEX(INCOMING_ID)", params: "from limit", result: rows},
-	"ingest_scan_queues":       {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "after limit", result: rows},
-	"ingest_scan_keys":         {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "after limit queue", result: rows},
-	"ingest_scan_without_key":  {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit queue", result: rows},
-	"incoming_by_key":          {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit list", result: rows},
-	"incoming_by_queue":        {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "after limit name queue refused", result: rows},
-	"incoming_count_refused":   {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit", result: rows},
-	"ingest_key_rows":          {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "last list", result: rows},
+	"ingest_scan":              {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK INDEX(INCOMING_ID)", params: "from limit", result: rows},
+	"ingest_scan_queues":       {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK", params: "after limit", result: rows},
+	"ingest_scan_keys":         {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK", params: "after limit queue", result: rows},
+	"ingest_scan_without_key":  {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK", params: "limit queue", result: rows},
+	"incoming_by_key":          {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK", params: "limit list", result: rows},
+	"incoming_by_queue":        {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK", params: "after limit name queue refused", result: rows},
+	"incoming_count_refused":   {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK", params: "limit", result: rows},
+	"ingest_key_rows":          {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK", params: "last list", result: rows},
 	"incoming_refuse":          {kinds: "UPDATE SELECT", locks: "incoming ROWLOCK", params: "list reason", result: change},
 	"incoming_retry":           {kinds: "UPDATE SELECT", locks: "incoming ROWLOCK", params: "list", result: change},
 	"incoming_lock":            {kinds: "SELECT", locks: "incoming UPDLOCK ROWLOCK", params: "list refused", result: rows},
-	"incoming_refused_members": {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit queue", result: rows},
+	"incoming_refused_members": {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK", params: "limit queue", result: rows},
 	"incoming_delete":          {kinds: "DELETE SELECT", locks: "incoming ROWLOCK", params: "list refused", result: change},
 	"ingest_first":             {kinds: "SELECT", locks: "incoming UPDLOCK ROWLOCK NOWAIT INDEX(INCOMING_ID)", params: "from", result: rows},
 	"mark_first":               {kinds: "SELECT", locks: "marked UPDLOCK ROWLOCK NOWAIT INDEX(MARKED_SEQ)", params: "from", result: rows},
 	"ingest_lock":              {kinds: "SELECT", locks: "incoming UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"ingest_reused":            {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
-	"mark_scan":                {kinds: "SELECT", locks: "marked READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MARKED_SEQ)", params: "from limit", result: rows},
-	"mark_scan_queues":         {kinds: "SELECT", locks: "marked READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit queue_id", result: rows},
+	"mark_scan":                {kinds: "SELECT", locks: "marked READPAST READCOMMITTEDLOCK INDEX(MARKED_SEQ)", params: "from limit", result: rows},
+	"mark_scan_queues":         {kinds: "SELECT", locks: "marked READPAST READCOMMITTEDLOCK", params: "limit queue_id", result: rows},
 	"mark_lock":                {kinds: "SELECT", locks: "marked UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
 	"mark_delete":              {kinds: "DELETE SELECT", locks: "marked ROWLOCK", params: "list", result: change},
 	"finish_lock":              {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
@@ -581,7 +581,7 @@ const (
 	snapshotRead = "IF SETTRANSACTIONISOLATIONLEVEL SELECT SETTRANSACTIONISOLATIONLEVEL"
 
 	// readRange and lockRange are scans of one range of the ready set.
-	readRange = "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY), "
+	readRange = "message READPAST READCOMMITTEDLOCK INDEX(MESSAGE_READY), "
 	lockRange = "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_READY), "
 
 	diagnosticOnly = "diagnostic output may be approximate"

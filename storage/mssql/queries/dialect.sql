@@ -85,12 +85,13 @@ WITH ({{with hints $access}}{{.}}, {{end}}INDEX ({{index_name $index}})){{snapsh
 
 -- part: hints access
 -- READCOMMITTEDLOCK makes a read behave the same with and without READ_COMMITTED_SNAPSHOT.
+-- Microsoft's manual does not allow ROWLOCK beside it, but no index permits page locks anyway.
 {{pick $access
     "snapshot" ""
     "no_wait" "NOWAIT"
     "dirty" "NOLOCK"
-    "skip" "READPAST, READCOMMITTEDLOCK, ROWLOCK"
-    "wait" "READCOMMITTEDLOCK, ROWLOCK"
+    "skip" "READPAST, READCOMMITTEDLOCK"
+    "wait" "READCOMMITTEDLOCK"
     "lock" "UPDLOCK, ROWLOCK"
     "try_lock" "UPDLOCK, READPAST, ROWLOCK"
     "lock_nowait" "UPDLOCK, ROWLOCK, NOWAIT"

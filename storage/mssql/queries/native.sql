@@ -52,7 +52,7 @@ SELECT {{now}} AS now, q.paused, q.max_in_flight, q.max_claims_per_second, COALE
 FROM queuebox.queue AS q WITH (NOLOCK)
 OUTER APPLY (
     SELECT TOP (1) d.ready_time
-    FROM queuebox.message AS d WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, INDEX (message_delayed))
+    FROM queuebox.message AS d WITH (READPAST, READCOMMITTEDLOCK, INDEX (message_delayed))
     WHERE d.queue_id = @queue_id AND d.stage = {{stage.delayed}}
     ORDER BY d.ready_time, d.id
 ) AS n
@@ -138,7 +138,7 @@ SELECT k.key_id, k.queue_id, k.blocked_by,
             WHERE d.id = k.blocked_by / 2 AND d.state = {{state.dead}}) THEN 1 ELSE 0 END AS bit) AS blocked,
     h.id AS head,
     CAST(CASE WHEN h.id IS NULL THEN 0
-        WHEN NOT EXISTS (SELECT 1 FROM queuebox.message AS o WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, FORCESEEK, INDEX (message_id))
+        WHEN NOT EXISTS (SELECT 1 FROM queuebox.message AS o WITH (READPAST, READCOMMITTEDLOCK, FORCESEEK, INDEX (message_id))
             WHERE o.id = h.id AND (o.state = {{state.settling}} OR (o.state = {{state.processing}}
                 AND o.lease_end > {{now}}))) THEN 1
         ELSE 0 END AS bit) AS pending,

@@ -47,7 +47,7 @@ SELECT j.i, o.create_time, {{keyed | replace `\bm\.` "o."}} AS keyed,
 FROM OPENJSON(@list) WITH (i int '$[0]', queue_id bigint '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j
 INNER LOOP JOIN queuebox.message AS o WITH (NOLOCK, FORCESEEK, INDEX (message_id))
     ON o.id = j.id AND o.queue_id = j.queue_id
-LEFT OUTER LOOP JOIN queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, FORCESEEK, INDEX (message_id))
+LEFT OUTER LOOP JOIN queuebox.message AS m WITH (READPAST, READCOMMITTEDLOCK, FORCESEEK, INDEX (message_id))
     ON m.id = j.id
 OPTION (FORCE ORDER);
 
