@@ -241,10 +241,11 @@ def test_handler_whose_work_has_not_run_does_not_complete():
     def generator(job):
         yield
 
-    for handler in (lambda job: work(job), forgets_await):
+    for handler in (lambda job: work(job), lambda job: [work(job)], forgets_await):
         run = run_handler(offline, handler, 1)
         assert run.outcome == "retry"
         assert "coroutine" in run.error
+    assert run_handler(offline, lambda job: generator(job), 1).outcome == "retry"
     with pytest.raises(QueueBoxError, match="generator"):
         run_handler(offline, generator, 1)
 

@@ -11,6 +11,7 @@ from contextlib import (
     ExitStack,
 )
 from dataclasses import replace
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from ._arguments import Duration, milliseconds
@@ -170,10 +171,19 @@ def _prepare(job: Job[Any]) -> None:
         raise Reject("decode_error", error) from None
 
 
-def _returned(job: Job[Any], result: object) -> Outcome:
-    if inspect.iscoroutine(result):  # Its work has not run, so it is not a result to drop.
-        result.close()
+def refuse_unrun_work(result: object) -> None:
+    """Raises an error if a handler returned work that has not run, which is no result to drop."""
+    values = result if isinstance(result, list | tuple) else [result]
+    if coroutines := [value for value in values if isinstance(value, CoroutineType)]:
+        for coroutine in coroutines:
+            coroutine.close()
         raise TypeError("the handler returned a coroutine; await it in an `async def` handler")
+    if isinstance(result, GeneratorType | AsyncGeneratorType):
+        raise TypeError("the handler returned a generator, which has not run; return a list")
+
+
+def _returned(job: Job[Any], result: object) -> Outcome:
+    refuse_unrun_work(result)
     if job._in_transaction:
         # Only the database knows whether the transaction committed. If it did, the server refuses
         # this Retry. Complete would be wrong, because it would also succeed after a rollback.

@@ -20,7 +20,7 @@ from django.utils.json import normalize_json
 from .. import Job, QueueBoxError, Reject, Snooze, Worker
 from .._codecs import encode_result
 from .._errors import invalid
-from .._handler import Unhandled
+from .._handler import Unhandled, refuse_unrun_work
 from .._transactions import _AUTOCOMMIT, _SAVEPOINT
 from ._backend import RETURN_VALUES, Call, Dropped, QueueBoxBackend, known_tasks, task_error, update
 from ._commits import is_manual
@@ -134,6 +134,7 @@ def run_attempt(
     try:
         with around():
             value = _call(result, job)
+        refuse_unrun_work(value)
         if not job._in_transaction:
             _succeed(result, _as_stored(value))
     except BaseException as error:
