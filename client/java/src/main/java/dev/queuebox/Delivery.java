@@ -23,9 +23,13 @@ final class Delivery implements Runnable {
   private final Consumer<Delivery> onFinish;
   private final AtomicBoolean decided = new AtomicBoolean();
   private final CompletableFuture<Void> settled = new CompletableFuture<>();
+  private final long createTime = Threads.now();
   private volatile long startTime = Long.MAX_VALUE;
 
   volatile boolean running;
+
+  /** The thread that the executor gave this job, or null. */
+  volatile Thread thread;
 
   /** The route is null if the worker has no handler for the message. */
   Delivery(
@@ -43,6 +47,7 @@ final class Delivery implements Runnable {
 
   @Override
   public void run() {
+    thread = Thread.currentThread();
     if (!lease.confirm() || lease.signal.cause() != null) {
       skip(0); // The job was lost or cancelled while it waited. A lost one is not settled.
     } else if (!client.running.add(lease.id())) {
@@ -102,6 +107,10 @@ final class Delivery implements Runnable {
 
   boolean stuck(long stopTimeoutMs) {
     return running && lease.signal.olderThan(stopTimeoutMs);
+  }
+
+  boolean awaitsThread(long atLeastMs) {
+    return thread == null && !decided.get() && Threads.now() - createTime >= atLeastMs;
   }
 
   boolean unsettled() {

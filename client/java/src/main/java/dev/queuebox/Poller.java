@@ -47,6 +47,12 @@ final class Poller {
   /** Interrupts a claim, but not a handler that the executor runs on the poller's thread. */
   private final Signal stop = new Signal(Runnable::run);
 
+  /** Whether the executor rejected the latest job. */
+  private volatile boolean rejected;
+
+  /** When the latest job that had a thread ended. */
+  private volatile long finishTime = Threads.now();
+
   Poller(QueueBox client, Worker worker, String queue) {
     this.client = client;
     this.worker = worker;
@@ -67,14 +73,22 @@ final class Poller {
     return thread.isAlive();
   }
 
-  /** Returns the claims of the stuck handlers if they occupy every slot, and otherwise none. */
-  List<Lease> stuck(long stopTimeoutMs) {
-    List<Lease> leases =
-        deliveries.stream()
-            .filter(delivery -> delivery.stuck(stopTimeoutMs))
-            .map(delivery -> delivery.lease)
-            .toList();
-    return leases.size() < concurrency ? List.of() : leases;
+  /** Returns whether stuck handlers occupy every slot, or the thread that claims. */
+  boolean stuck(long stopTimeoutMs) {
+    var stuck = deliveries.stream().filter(delivery -> delivery.stuck(stopTimeoutMs)).toList();
+    return stuck.size() >= Math.max(concurrency, 1)
+        || stuck.stream().anyMatch(delivery -> delivery.thread == thread);
+  }
+
+  /** Returns whether the executor denies a job its thread. */
+  boolean starved(long stopTimeoutMs) {
+    return rejected || deliveries.stream().anyMatch(job -> job.awaitsThread(stopTimeoutMs));
+  }
+
+  /** Returns whether a job that is not stuck has had a thread within the stop timeout. */
+  boolean progressing(long stopTimeoutMs) {
+    return deliveries.stream().anyMatch(job -> job.thread != null && !job.stuck(stopTimeoutMs))
+        || Threads.now() - finishTime < stopTimeoutMs;
   }
 
   private void run() {
@@ -168,7 +182,9 @@ final class Poller {
     }
     try {
       (worker.executor == null ? defaultPool : worker.executor).execute(delivery);
+      rejected = false;
     } catch (RuntimeException | OutOfMemoryError e) {
+      rejected = true;
       if (warnings.tryAcquire()) {
         log.warn("the executor rejected {}; releasing it: {}", delivery.lease, Errors.describe(e));
       }
@@ -177,6 +193,9 @@ final class Poller {
   }
 
   private void finish(Delivery delivery) {
+    if (delivery.thread != null) {
+      finishTime = Threads.now();
+    }
     if (deliveries.remove(delivery)) {
       slots.release();
     }

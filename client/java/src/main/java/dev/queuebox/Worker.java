@@ -393,11 +393,18 @@ public final class Worker implements AutoCloseable {
     return Threads.clamp(shortest / 20, 5, 1000);
   }
 
-  /** Returns null unless all the slots of a queue are stuck. */
+  /** Returns null unless stuck handlers hold all of a queue's slots or the executor's threads. */
   private QueueBoxException stuckError() {
+    boolean noThreads =
+        pollers.stream().anyMatch(poller -> poller.starved(stopTimeoutMs))
+            && pollers.stream().noneMatch(poller -> poller.progressing(stopTimeoutMs));
     for (Poller poller : pollers) {
-      List<Lease> leases = poller.stuck(stopTimeoutMs);
-      if (!leases.isEmpty()) {
+      List<Lease> leases =
+          poller.deliveries.stream()
+              .filter(delivery -> delivery.stuck(stopTimeoutMs))
+              .map(delivery -> delivery.lease)
+              .toList();
+      if (!leases.isEmpty() && (noThreads || poller.stuck(stopTimeoutMs))) {
         return Errors.local(
             Status.Code.FAILED_PRECONDITION,
             "",

@@ -20,8 +20,13 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Executors;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.SynchronousQueue;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.AutoClose;
@@ -485,6 +490,50 @@ class WorkerTest {
     finish.complete(null);
     assertFalse(changes.take());
     assertTrue(worker.status().healthy());
+  }
+
+  @Test
+  void workerIsStuckIfItsExecutorHasNoOtherThread() throws InterruptedException {
+    var pool = Executors.newSingleThreadExecutor();
+    try {
+      assertStuckWithFreeSlots(pool, 2);
+    } finally {
+      pool.shutdown();
+    }
+  }
+
+  @Test
+  void workerIsStuckIfItsExecutorRejectsOtherJobs() throws InterruptedException {
+    var pool = new ThreadPoolExecutor(0, 1, 1, TimeUnit.SECONDS, new SynchronousQueue<>());
+    assertStuckWithFreeSlots(pool, 2);
+  }
+
+  @Test
+  void workerIsStuckIfAHandlerHoldsTheThreadThatClaims() throws InterruptedException {
+    assertStuckWithFreeSlots(Runnable::run, 1);
+  }
+
+  private void assertStuckWithFreeSlots(Executor executor, int messages)
+      throws InterruptedException {
+    for (int i = 0; i < messages; i++) {
+      queue.enqueue(NewMessage.of("a").maxAttempts(1));
+    }
+    var finish = new CompletableFuture<String>();
+    var changes = new LinkedBlockingQueue<Boolean>();
+    worker
+        .consume(queue, job -> finish.join())
+        .concurrency(queue, 4)
+        .executor(executor)
+        .handlerTimeout(Duration.ofMillis(1))
+        .stopTimeout(Duration.ofMillis(1))
+        .onStuck(changes::add)
+        .start();
+    try {
+      assertEquals(true, changes.poll(WAIT.toMillis(), TimeUnit.MILLISECONDS));
+    } finally {
+      finish.complete("");
+    }
+    assertFalse(changes.take());
   }
 
   @Test
