@@ -2,6 +2,7 @@ package server
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
@@ -51,4 +52,58 @@ func TestS19UnhandledMessageShowsItsError(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, got.GetMessage().GetLastError(), "no handler (unhandled since ")
 	require.Equal(t, "unhandled", got.GetMessage().GetReasonCode())
+}
+
+func TestWorkStreamCarriesSettlementErrors(t *testing.T) {
+	h := serve(t)
+	h.enqueueMany(2)
+	w := h.work(h.ctx(), 2)
+	ms := w.Take(2)
+	dropped := completeItem(ms[0])
+	dropped.GetComplete().ResultError = "too large"
+	release := &queueboxv1.ReleaseRequest{MessageId: ms[1].GetMessage().GetMessageId(), ClaimToken: ms[1].GetClaimToken(), UnhandledError: "no handler"}
+	unhandled := &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: release}}
+	w.Ask(&queueboxv1.WorkRequest{Sequence: 1, Settlements: []*queueboxv1.SettleItem{dropped, unhandled}})
+	w.Leave()
+	for i, text := range []string{"too large", "no handler (unhandled since "} {
+		got, err := h.GetMessage(h.ctx(), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: ms[i].GetMessage().GetMessageId()})
+		require.NoError(t, err)
+		require.Contains(t, got.GetMessage().GetLastError(), text)
+	}
+}
+
+func TestSettlementErrorsOnEachTransport(t *testing.T) {
+	eachTransport(t, func(t *testing.T, c jsonClient) {
+		for _, step := range []struct{ method, field, code string }{
+			{"Complete", "result_error", "result_dropped"},
+			{"Release", "unhandled_error", "unhandled"},
+		} {
+			id := c.call("producer", "Enqueue", `{$q}`).text("messageId")
+			_, claim := c.take()
+			c.call("worker", step.method, `{%s, %q: "why"}`, claim, step.field)
+			got := c.call("admin", "GetMessage", `{$q, "message_id": %q}`, id)
+			require.Equal(t, step.code, got.text("message.reasonCode"))
+			require.Contains(t, got.text("message.lastError"), "why")
+		}
+	})
+}
+
+func TestImportKeepsSettlementErrors(t *testing.T) {
+	h := serve(t)
+	dropped := exported("dropped", queueboxv1.MessageState_MESSAGE_STATE_COMPLETED)
+	dropped.ReasonCode = "result_dropped"
+	unhandled := exported("unhandled", queueboxv1.MessageState_MESSAGE_STATE_PENDING)
+	unhandled.ReasonCode = "unhandled"
+	unhandled.LastError = "no handler (unhandled since " + time.Now().Add(-2*time.Hour).UTC().Format(time.RFC3339) + ")"
+	_, err := h.ImportMessages(h.ctx(), &queueboxv1.ImportMessagesRequest{Queue: "q", Messages: []*queueboxv1.Message{dropped, unhandled}})
+	require.NoError(t, err)
+
+	got, err := h.WaitMessage(h.ctx(), &queueboxv1.WaitMessageRequest{Queue: "q", IdempotencyKey: "dropped"})
+	require.NoError(t, err)
+	require.Equal(t, "result_dropped", got.GetReasonCode())
+	m := h.claim()
+	req := &queueboxv1.ReleaseRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), UnhandledError: "no handler"}
+	out, err := h.Release(h.ctx(), req)
+	require.NoError(t, err)
+	require.Equal(t, queueboxv1.SettleOutcome_SETTLE_OUTCOME_RETRIED, out.GetOutcome(), "the hour has passed")
 }

@@ -151,3 +151,30 @@ func TestS19_BatchMixesUnhandledAndOtherSettlements(t *testing.T) {
 	require.Equal(t, storage.OutcomeCompleted, res.Items[3].Outcome)
 	_ = replicatest.RequireReason(t, res.Items[4].Err, api.ReasonClaimSettled)
 }
+
+func TestS19_NewerVersionReplacesAnUnhandledMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := replicatest.Attach(t, replicatest.VirtualStore(t))
+		enqueue := func() {
+			version := []storage.NewMessage{{Queue: "q", OrderingKey: "k", ReplacePending: true}}
+			require.NoError(t, replicatest.ErrorOf(h.Enqueue(t.Context(), access.Caller{}, version)))
+		}
+		enqueue()
+		first := h.Take()
+		settleOne(t, h, unhandled(first))
+		time.Sleep(2 * time.Hour)
+
+		enqueue()
+		second := h.Take()
+		require.NotEqual(t, first.Message.Ref, second.Message.Ref)
+		require.Equal(t, storage.OutcomeReleased, settleOne(t, h, unhandled(second)).Outcome, "each version has its own hour")
+		time.Sleep(time.Minute)
+
+		running := unhandled(h.Take())
+		enqueue()
+		replaced := settleOne(t, h, running)
+		require.Equal(t, storage.OutcomeCancelled, replaced.Outcome)
+		requireReplay(t, h, running, replaced)
+		require.Empty(t, h.Take().Message.ReasonCode)
+	})
+}
