@@ -448,6 +448,7 @@ type RenewResult struct {
 }
 
 // CodeUnhandled is the reason code of a message for which its last worker had no handler.
+// A redrive clears it, and a completed message never has it.
 const CodeUnhandled = "unhandled"
 
 // Settlement is a request to complete, retry, dead-letter or release a claimed message.

@@ -368,7 +368,7 @@ func (m *message) public(v view, payload bool) storage.Message {
 		Priority: m.Priority, State: m.State, Progress: m.Progress, InheritsLimit: m.InheritsLimit,
 		Blocked: m.blocked() && m.State == storage.StatePending, Attempt: m.Attempt, MaxAttempts: m.MaxAttempts,
 		CreateTime: m.CreateTime, ReadyTime: m.ReadyTime, ExpireTime: m.ExpireTime, LastError: m.LastError,
-		DeadReason: m.DeadReason, ReasonCode: m.ReasonCode, WorkerID: m.WorkerID, LeaseEnd: m.LeaseEnd,
+		DeadReason: m.DeadReason, ReasonCode: core.VisibleCode(m.State, m.ReasonCode), WorkerID: m.WorkerID, LeaseEnd: m.LeaseEnd,
 		ClaimTime: m.ClaimTime, FinishTime: m.FinishTime, Result: m.Result, FailedAttempts: m.FailedAttempts,
 	}
 	if m.State == storage.StatePending {

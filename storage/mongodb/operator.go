@@ -159,6 +159,9 @@ func (m *message) redrive(q *queue, attempts int32, ready, now time.Time) {
 	}
 	m.State = storage.StatePending
 	m.DeadReason = storage.DeadReasonNone
+	if m.ReasonCode == storage.CodeUnhandled {
+		m.ReasonCode = ""
+	}
 	m.FinishTime = time.Time{}
 	m.schedule(ready, now)
 	m.Flow = flow(storage.Flow(m.Flow).Revived())

@@ -8,6 +8,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // messageRow holds the columns of the fragment message_columns.
@@ -45,7 +46,7 @@ func (r *messageRow) message() (storage.Message, error) {
 		ExpireTime:     r.ExpireTime,
 		LastError:      r.LastError,
 		DeadReason:     r.DeadReason,
-		ReasonCode:     r.ReasonCode,
+		ReasonCode:     core.VisibleCode(r.State, r.ReasonCode),
 		WorkerID:       r.WorkerID,
 		LeaseEnd:       r.LeaseEnd,
 		FinishTime:     r.FinishTime,

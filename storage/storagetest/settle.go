@@ -31,6 +31,8 @@ func settleTests() []testCase {
 		{name: "S18_complete_stores_an_error", clocks: settable, run: settleCompleteWithError},
 		{name: "S19_release_stores_an_error", clocks: settable, run: settleReleaseWithError},
 		{name: "S19_plain_release_clears_the_unhandled_code", clocks: settable, run: settleClearsUnhandled},
+		{name: "S19_completion_clears_the_unhandled_code", clocks: settable, run: completionClearsUnhandled},
+		{name: "S19_redrive_clears_the_unhandled_code", clocks: settable, stage: stageOperator, run: redriveClearsUnhandled},
 		{name: "S11_invalid_items_do_not_affect_batch", clocks: bothClocks, run: settleBatch},
 		{name: "S11_all_actions_and_many_queues_in_one_batch", clocks: bothClocks, run: settleMixed},
 		{name: "S7_same_message_in_several_items_is_applied_once", clocks: bothClocks, run: settleSameTwice},
@@ -473,13 +475,46 @@ func settleReleaseWithError(t *testing.T, e *env) {
 func settleClearsUnhandled(t *testing.T, e *env) {
 	ref := e.enqueueOne(t)
 	for range 2 {
-		unhandled := withError(e.claimOne(t), storage.ActionRelease, "no handler")
-		unhandled.ReasonCode = storage.CodeUnhandled
-		e.settle(t, unhandled)
+		e.releaseUnhandled(t)
 		require.Equal(t, storage.CodeUnhandled, e.get(t, ref).ReasonCode)
 	}
 	e.settle(t, settlement(e.claimOne(t), storage.ActionRelease))
 	m := e.get(t, ref)
 	require.Empty(t, m.ReasonCode)
 	require.Equal(t, "no handler", m.LastError)
+}
+
+// releaseUnhandled claims the next message and releases it as unhandled.
+func (e *env) releaseUnhandled(t *testing.T) {
+	t.Helper()
+	s := withError(e.claimOne(t), storage.ActionRelease, "no handler")
+	s.ReasonCode = storage.CodeUnhandled
+	e.settle(t, s)
+}
+
+func completionClearsUnhandled(t *testing.T, e *env) {
+	ref := e.enqueueOne(t)
+	e.releaseUnhandled(t)
+	e.settle(t, settlement(e.claimOne(t), storage.ActionComplete))
+	require.Empty(t, e.get(t, ref).ReasonCode)
+	p := storage.ListMessagesParams{QueueID: e.queue.ID, ReasonCodes: []string{storage.CodeUnhandled}, Limit: 1}
+	page, err := e.store.ListMessages(t.Context(), p)
+	require.NoError(t, err)
+	require.Empty(t, page.Messages)
+}
+
+func redriveClearsUnhandled(t *testing.T, e *env) {
+	ref := e.enqueueOne(t, func(m *storage.NewMessage) { m.ExpireTime = e.now.Add(10 * time.Second) })
+	e.releaseUnhandled(t)
+	c := e.claimOneAs(t, "A", time.Minute)
+	e.advance(t, 10*time.Second)
+	e.settle(t, settlement(c, storage.ActionRelease))
+	dead := e.get(t, ref)
+	require.Equal(t, storage.CodeUnhandled, dead.ReasonCode)
+
+	_, err := e.store.Redrive(t.Context(), storage.RedriveParams{QueueID: e.queue.ID, Messages: []storage.Message{dead}})
+	require.NoError(t, err)
+	m := e.get(t, ref)
+	require.Equal(t, storage.StatePending, m.State)
+	require.Empty(t, m.ReasonCode)
 }

@@ -82,3 +82,12 @@ func VisibleState(state storage.State, mark storage.Outcome) storage.State {
 	}
 	return state
 }
+
+// VisibleCode returns the reason code reported to callers. A completed message has been handled
+// (S19). Its code is hidden here, so that no statement that completes messages pays for the rule.
+func VisibleCode(state storage.State, code string) string {
+	if state == storage.StateCompleted && code == storage.CodeUnhandled {
+		return ""
+	}
+	return code
+}

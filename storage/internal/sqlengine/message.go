@@ -113,6 +113,7 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	}
 	if m.State == storage.StateCompleted {
 		m.Checkpoint = nil
+		m.ReasonCode = core.VisibleCode(m.State, m.ReasonCode)
 	} else {
 		m.LastError = core.SanitizeText(failure.String)
 		m.ReasonCode = core.SanitizeText(reasonCode.String)
@@ -146,7 +147,7 @@ func scanFinished(rows Row) (storage.Message, error) {
 	m.InheritsLimit = limitBase.Valid
 	setGroup(&m, group)
 	m.LastError = core.SanitizeText(lastError.String)
-	m.ReasonCode = core.SanitizeText(m.ReasonCode)
+	m.ReasonCode = core.VisibleCode(m.State, core.SanitizeText(m.ReasonCode))
 	m.CreateTime = m.CreateTime.UTC()
 	m.ReadyTime = m.ReadyTime.UTC()
 	m.FinishTime = m.FinishTime.UTC()

@@ -88,7 +88,7 @@ moved AS (
             WHEN q.max_attempts > 0 THEN least(r.attempt::bigint + q.max_attempts, 2147483647)
             ELSE 0 END,
         r.wire_bytes, CASE WHEN r.parked THEN {{stage.parked}} ELSE {{pending_stage "r" "r.due > r.now"}} END,
-        r.last_error, r.reason_code
+        r.last_error, nullif(r.reason_code, 'unhandled')
     FROM removed r JOIN queuebox.queue q ON q.queue_id = r.queue_id
     RETURNING key_id, queue_id, position, group_key, stage, ready_time
 ),

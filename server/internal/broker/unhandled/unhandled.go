@@ -85,7 +85,7 @@ func (p *Planner) planOne(s *storage.Settlement, m *storage.Message) {
 	}
 	s.Action = storage.ActionRetry
 	s.HasDelay = false
-	// A dead letter does not keep the time, so that a redrive gives it another grace period.
+	// A dead letter does not need the time, because a redrive starts another grace period.
 	if m.MaxAttempts == 0 || m.Attempt < m.MaxAttempts {
 		s.Error = api.UnhandledError(s.Error, since)
 	}

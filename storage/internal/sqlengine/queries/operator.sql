@@ -86,6 +86,7 @@ WHERE m.queue_id = :queue_id
 -- the message would otherwise expire again at once. The token of a claim that was never settled is
 -- kept, so that its worker is told that the lease expired. A message with an ordering key is parked
 -- until it becomes the head of that key (O7), and a callback until its batch releases it again.
+-- The code "unhandled" is cleared (S19), as in settle_requeue.
 --
 -- A parked message with no delay is stored with ready_time = create_time (see key_promote).
 {{redrive_insert}}
@@ -102,7 +103,8 @@ SELECT {{redriven_columns "d"}}, d.attempt_history, CASE WHEN :max_attempts = 0 
     CASE WHEN d.action = {{action.none}} THEN d.token END, d.attempt,
     CASE WHEN :max_attempts > 0 THEN {{more_attempts ":max_attempts"}}
         WHEN q.max_attempts > 0 THEN {{more_attempts "q.max_attempts"}} ELSE 0 END,
-    d.wire_bytes, d.last_error, d.reason_code,
+    d.wire_bytes, d.last_error,
+    CASE WHEN REPLACE(d.reason_code, ' ', '_') = 'unhandled' THEN '' ELSE d.reason_code END,
     d.group_key, j.waits_for
 FROM {{list "id bigint, delay_us bigint, key_id bigint, waits_for int"}}
 {{join}} queuebox.dead AS d {{seek "dead_pk" "held"}} ON d.id = j.id
