@@ -569,7 +569,7 @@ def test_task_that_starts_after_its_transaction_stores_nothing(url, queue, kind)
                 await late.enqueue_in(db, "in time")
                 task = asyncio.create_task(late.enqueue_in(db, "late"))
                 raise KeyError
-        with pytest.raises((QueueBoxError, asyncpg.InterfaceError), match=r"has ended|in progress"):
+        with pytest.raises(QueueBoxError, match="has ended"):
             await task
         reference = await late.enqueue_in(db, "next")
         if kind != "asyncpg":
@@ -593,6 +593,27 @@ def test_task_that_starts_after_its_psycopg_savepoint_stores_nothing(url, queue)
                 await task
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+@pytest.mark.parametrize("kind", ["psycopg", "asyncpg"])
+def test_task_that_starts_after_the_commit_fails_and_stores_nothing(url, queue, kind):
+    async def main():
+        if kind == "asyncpg":
+            db = await asyncpg.connect(url)
+        else:
+            db = await psycopg.AsyncConnection.connect(url, autocommit=True)
+        late = AsyncClient().queue(queue.name)
+        async with db.transaction():
+            reference = await late.enqueue_in(db, "in time")
+            task = asyncio.create_task(late.enqueue_in(db, "late"))
+        with pytest.raises(QueueBoxError, match="await the call inside it"):
+            await task
+        await db.close()
+        return reference
+
+    reference = asyncio.run(main())
+    assert [h.idempotency_key for h in queue.claim(10, wait=60)] == [reference]
 
 
 def async_engine(url, driver):
@@ -755,13 +776,16 @@ def test_async_psycopg(engines, engine, url, table):
 
 @pytest.mark.parametrize("engine", ["postgres"])
 def test_no_statement_follows_the_rollback_after_a_sibling_fails(engines, engine, url, table):
+    rollbacks = []
+
     class Cursor(psycopg.AsyncCursor):
         async def execute(self, *args, **options):
             try:
                 return await super().execute(*args, **options)
             except psycopg.errors.InFailedSqlTransaction:
                 # The caller of asyncio.gather was waiting for its turn.
-                await self.connection.rollback()
+                rollbacks.append(asyncio.create_task(self.connection.rollback()))
+                await asyncio.sleep(0)
                 raise
 
     async def main():
@@ -774,7 +798,42 @@ def test_no_statement_follows_the_rollback_after_a_sibling_fails(engines, engine
                 await db.execute("SELECT 1 / 0")
             with pytest.raises(psycopg.errors.InFailedSqlTransaction):
                 await handle.complete_in_async(db)
+            await asyncio.gather(*rollbacks)
             assert db.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+@pytest.mark.parametrize("event", ["commit", "commit and refusal", "cancellation"])
+def test_no_commit_separates_a_completion_from_its_follow_ups(engines, engine, url, table, event):
+    commits = []
+
+    class Cursor(psycopg.AsyncCursor):
+        async def execute(self, *args, **options):
+            await super().execute(*args, **options)
+            if not commits:
+                commits.append(asyncio.create_task(self.connection.commit()))
+                if event == "cancellation":
+                    asyncio.current_task().cancel()
+                await asyncio.sleep(0)
+
+    async def main():
+        db = await psycopg.AsyncConnection.connect(url, cursor_factory=Cursor)
+        async with db, AsyncClient(engines(engine)[1], timeout=60) as client:
+            queue = client.queue(table)
+            sent = await queue.enqueue(1)
+            [handle] = await queue.claim(lease=600, wait=60)
+            key = "k" * (300 if "refusal" in event else 1)
+            handle.follow_up(queue, 2, idempotency_key="next", ordering_key=key)
+            [error] = await asyncio.gather(handle.complete_in_async(db), return_exceptions=True)
+            await asyncio.gather(*commits)
+            if event == "commit":
+                assert error is None
+                assert (await queue.state(idempotency_key="next")).state == "PENDING"
+            else:
+                assert commits and error
+                assert (await queue.state(sent.id)).state == "PROCESSING"
 
     asyncio.run(main())
 

@@ -8,7 +8,7 @@ import asyncio
 import inspect
 import sys
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import wraps
 from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary
@@ -42,24 +42,15 @@ class Pinned:
             raise invalid("connection", _ENDED)
 
 
-class CheckedPsycopg:
-    """A psycopg connection that checks its transaction once a statement's turn has come."""
+class LockedPsycopg:
+    """A psycopg connection whose lock the caller already holds."""
 
-    def __init__(self, pinned: Pinned) -> None:
-        self._pinned = pinned
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self.lock = nullcontext()
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._pinned.connection, name)
-
-    @property
-    def lock(self) -> AbstractAsyncContextManager[None]:
-        return self._turn()
-
-    @asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
-        async with self._pinned.connection.lock:
-            self._pinned.check()
-            yield
+        return getattr(self._connection, name)
 
 
 def pins_transaction(method: F) -> F:
@@ -92,7 +83,11 @@ def _pin(connection: Any) -> object:
 def _watch(connection: Any) -> Callable[[], bool]:
     """Returns a function that reports whether a driver's current transaction is open."""
     if is_instance(connection, "asyncpg", "Connection"):
-        return lambda: bool(connection.is_in_transaction())
+        # asyncpg forgets its outermost transaction before it sends COMMIT or ROLLBACK.
+        top = getattr(connection, "_top_xact", None)
+        return lambda: bool(
+            connection.is_in_transaction() and getattr(connection, "_top_xact", None) is top
+        )
     if is_instance(connection, "psycopg", "AsyncConnection"):
         # 0 is PQTRANS_IDLE. A statement that runs outside a transaction also changes the status.
         blocks = getattr(connection, "_num_transactions", 1)

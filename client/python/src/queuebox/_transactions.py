@@ -1,15 +1,15 @@
 """Runs statements in the application's own transaction (E12), with each driver and framework."""
 
+import asyncio
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from typing import Any
 
 from ._errors import claim_lost, invalid
 from ._pinning import (
-    CheckedPsycopg,
-    Pinned,
+    LockedPsycopg,
     PinnedSqlAlchemy,
     current_transaction,
     has_committed,
@@ -166,11 +166,16 @@ async def execute_async(pinned: Any, work: Work) -> None:
             raise invalid("connection", _POOL)
         if work.completion and not connection.is_in_transaction():
             raise invalid("connection", _AUTOCOMMIT)
-        await _execute_postgres(pinned, "${}", work)
+        # asyncpg has no queue, so it refuses a COMMIT until the last statement has ended.
+        await _execute_postgres(lambda s: connection.execute(s.sql, *s.parameters), "${}", work)
     elif is_instance(connection, "psycopg", "AsyncConnection"):
         if work.completion:
             _require_transaction(connection)
-        await _execute_postgres(pinned, "%s", work)
+        # The lock keeps another task's COMMIT from coming between two statements.
+        async with connection.lock:
+            pinned.check()
+            cursor = connection.cursor_factory(LockedPsycopg(connection))
+            await _execute_postgres(lambda s: cursor.execute(s.sql, s.parameters), "%s", work)
     else:
         raise invalid(
             "connection",
@@ -179,24 +184,14 @@ async def execute_async(pinned: Any, work: Work) -> None:
         )
 
 
-async def _execute_postgres(pinned: Pinned, placeholder: str, work: Work) -> None:
-    connection = pinned.connection
-
-    async def run(statement: Statement) -> None:
-        if is_instance(connection, "psycopg", "AsyncConnection"):
-            cursor = connection.cursor_factory(CheckedPsycopg(pinned))
-            await cursor.execute(statement.sql, statement.parameters)
-        else:  # asyncpg has no queue of statements.
-            pinned.check()
-            await connection.execute(statement.sql, *statement.parameters)
-
+async def _execute_postgres(
+    run: Callable[[Statement], Awaitable[object]], placeholder: str, work: Work
+) -> None:
     try:
         for statement in work.statements("postgres", placeholder):
             with _converting_errors("postgres"):
                 await run(statement)
-            if statement.completes:
-                pinned = Pinned(connection)  # The statement may have begun the transaction.
-    except Exception as error:
+    except (Exception, asyncio.CancelledError) as error:
         # Another task's statement has aborted the transaction. An abort would race with the
         # caller's rollback, and could reach the connection's next user.
         if getattr(error, "sqlstate", None) == "25P02":
