@@ -108,12 +108,7 @@ export function fromMssql(source: {
     dialect: "sqlserver",
     kind: source.rollback ? "transaction" : "pool",
     run,
-    // While a request is in progress, mssql refuses other requests, including the commit.
-    async runAll(statements) {
-      const results = [];
-      for (const statement of statements) results.push(await run(...statement));
-      return results;
-    },
+    restartable: false,
     rollback: async () => source.rollback?.(),
   };
 }
@@ -228,8 +223,7 @@ export function fromKysely<Executor>(
     dialect,
     kind: trx.isTransaction ? "transaction" : "pool",
     run: async (text, values) => toRows(await sql(...template(text, values)).execute(plain)),
-    // tedious has no queue of requests.
-    runAll: dialect === "sqlserver" ? undefined : runAll,
+    runAll,
   };
 }
 
@@ -265,6 +259,7 @@ interface Queryable {
 interface QueryRunner extends Queryable {
   readonly isTransactionActive: boolean;
   startTransaction(): Promise<void>;
+  commitTransaction(): Promise<void>;
   rollbackTransaction(): Promise<void>;
 }
 
@@ -299,7 +294,28 @@ export function fromTypeOrm(
     onRollback: (undo) => direct()?.onRollback?.(undo),
     rollback: () =>
       dialect === "sqlserver" ? endMssqlTransaction(runner) : restartReadOnly(runner, dialect),
+    restartable: false,
+    delayEnd(completion) {
+      delay(runner, "commitTransaction", completion);
+      delay(runner, "rollbackTransaction", completion);
+    },
   };
+}
+
+/** Makes a method of a QueryRunner wait until a promise has settled. */
+function delay(
+  runner: QueryRunner,
+  method: "commitTransaction" | "rollbackTransaction",
+  promise: Promise<unknown>,
+): void {
+  const original = runner[method].bind(runner);
+  const previous = Reflect.get(runner, method);
+  const settled = Promise.allSettled([promise]);
+  const delayed = () => settled.then(original);
+  runner[method] = delayed;
+  void settled.then(() => {
+    if (runner[method] === delayed) runner[method] = previous;
+  });
 }
 
 /**
@@ -325,9 +341,11 @@ async function endMssqlTransaction(runner: QueryRunner): Promise<void> {
  * missing, it would return the connection to its pool in the middle of a transaction.
  */
 async function restartReadOnly(runner: QueryRunner, dialect: Dialect): Promise<void> {
+  // The runner's own method is waiting for this function.
+  const undelayed = Object.getPrototypeOf(runner) as QueryRunner;
   let depth = 0;
   try {
-    for (; runner.isTransactionActive; depth++) await runner.rollbackTransaction();
+    for (; runner.isTransactionActive; depth++) await undelayed.rollbackTransaction.call(runner);
     await runner.startTransaction();
   } finally {
     // MySQL has no savepoints left after a deadlock, so the loop can fail.

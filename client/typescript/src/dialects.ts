@@ -36,6 +36,13 @@ export interface Database {
   isOpen?(): boolean | undefined;
   /** Replaces the statements that keep the transaction from committing after a failure. */
   rollback?(): Promise<unknown>;
+  /**
+   * Set it to false if a failed completion must not replace the transaction on MySQL or SQL Server,
+   * because the library would then return the connection to its pool in a transaction.
+   */
+  readonly restartable?: boolean;
+  /** Makes the library's commit and rollback wait for a completion, which may call `rollback`. */
+  delayEnd?(completion: Promise<unknown>): void;
   /** Calls `undo` if what is written now is rolled back. Only `recordEnqueues` uses it. */
   onRollback?(undo: () => void): void;
 }
@@ -76,11 +83,14 @@ export interface Row {
 export interface Target {
   schema: string | undefined;
   guarded: boolean;
+  /** Whether a completion that fails replaces the transaction, as `abort` does. */
+  restart?: boolean;
 }
 
 /** Each method returns statements that are queued together, so that none depends on a response. */
 interface Statements {
   enqueue(target: Target, row: Row): Statement[];
+  /** One statement writes the completion and its follow-ups, so no COMMIT can separate them. */
   complete(target: Target, claim: Claim, result: Buffer | null, followUps: Row[]): Statement[];
   /**
    * Undoes the whole transaction, including the writes before any savepoint. It leaves another
@@ -95,7 +105,7 @@ interface Statements {
 export type ErrorKind = "claimLost" | "invalid" | "missing" | "noTransaction";
 
 export const dialects: Record<Dialect, Statements> = {
-  // For a lost claim, the completion raises `claimLost`. A failed guard returns no row.
+  // A failed guard returns no row.
   postgres: {
     enqueue(target, row) {
       const values: SqlValue[] = [];
@@ -119,16 +129,13 @@ export const dialects: Record<Dialect, Statements> = {
     },
   },
 
-  // On MySQL and SQL Server, the first statement of a completion returns no row for a lost claim.
-  // Its follow-ups are always guarded, because its failure can end the transaction.
   mysql: {
     enqueue: (target, row) => [mysqlEnqueue(target, row)],
-    complete: ({ schema }, claim, result, followUps) => [
+    complete: ({ schema, restart }, claim, result, followUps) => [
       [
-        `CALL ${qualifier(schema)}queuebox_settle(?, 'complete_in_transaction', ?, ?, NULL, NULL, NULL, ?)`,
-        [...claim, result],
+        `CALL ${qualifier(schema)}queuebox_complete_in_transaction(?, ?, ?, ?, ?, ?)`,
+        [...claim, result, concat(followUps.flatMap(mysqlFollowUp)), restart ? 1 : 0],
       ],
-      ...followUps.map((row) => mysqlEnqueue({ schema, guarded: true }, row)),
     ],
     abort: ["ROLLBACK", "START TRANSACTION READ ONLY"],
     errors: {
@@ -144,18 +151,9 @@ export const dialects: Record<Dialect, Statements> = {
   // empty payload is bound as null too, because tedious would describe it as varbinary of length 0.
   sqlserver: {
     enqueue: (target, row) => [sqlServerEnqueue(target, row)],
-    complete: ({ schema }, claim, result, followUps) => [
-      [
-        `${sqlServerGuard}
-        DECLARE @bytes varbinary(max) = CONVERT(varbinary(max), @p4);
-        EXEC [${schema ?? "queuebox"}].settle @queue = @p1, @action = N'complete',
-          @message_id = @p2, @claim_token = @p3, @result = @bytes`,
-        [...claim, result],
-      ],
-      ...followUps.map((row) => sqlServerEnqueue({ schema, guarded: true }, row)),
-    ],
+    complete: (...args) => [sqlServerComplete(...args)],
     // One batch keeps the transaction count unchanged, which sp_executesql requires.
-    abort: ["IF @@TRANCOUNT > 0 ROLLBACK TRANSACTION; BEGIN TRANSACTION"],
+    abort: ["IF @@TRANCOUNT > 0 BEGIN ROLLBACK TRANSACTION; BEGIN TRANSACTION; END"],
     errors: {
       property: "number",
       claimLost: 51001,
@@ -194,16 +192,32 @@ function postgresGuard({ guarded }: Target, sql: string, values: SqlValue[]): St
 }
 
 function mysqlEnqueue({ schema, guarded }: Target, { queue, payload, options }: Row): Statement {
-  const text = JSON.stringify({
-    ...options,
-    available_time: options.available_time?.getTime(),
-    expire_time: options.expire_time?.getTime(),
-    require_transaction: guarded || undefined,
-  });
+  const text = JSON.stringify({ ...plain(options), require_transaction: guarded || undefined });
   return [
     `CALL ${qualifier(schema)}queuebox_enqueue(?, ?, ?, @queuebox_reference)`,
     [queue, payload, text],
   ];
+}
+
+function mysqlFollowUp({ queue, payload, options }: Row): Buffer[] {
+  const fields = [Buffer.from(queue), payload, Buffer.from(JSON.stringify(plain(options)))];
+  const lengths = Buffer.alloc(4 * fields.length);
+  fields.forEach((field, i) => lengths.writeUInt32BE(field.length, 4 * i));
+  return [lengths, ...fields];
+}
+
+function concat(parts: Buffer[]): Buffer | null {
+  const joined = Buffer.concat(parts);
+  return joined.length > 0 ? joined : null;
+}
+
+/** Converts the times to Unix milliseconds. */
+function plain(options: Options): object {
+  return {
+    ...options,
+    available_time: options.available_time?.getTime(),
+    expire_time: options.expire_time?.getTime(),
+  };
 }
 
 const sqlServerGuard = "IF @@TRANCOUNT = 0 THROW 51003, N'queuebox: no_transaction', 1;";
@@ -233,6 +247,89 @@ function sqlServerEnqueue({ schema = "queuebox", guarded }: Target, row: Row): S
       options.batch_inherited ? 1 : 0,
     ],
   ];
+}
+
+/** The types of the arguments of enqueue, other than the payload. */
+const sqlServerTypes: Record<"queue" | keyof Options, string> = {
+  queue: "nvarchar(max)",
+  content_type: "nvarchar(max)",
+  attributes: "nvarchar(max)",
+  metadata: "nvarchar(max)",
+  idempotency_key: "nvarchar(max)",
+  ordering_key: "nvarchar(max)",
+  priority: "bigint",
+  delay_ms: "bigint",
+  available_time: "bigint",
+  max_attempts: "bigint",
+  expire_time: "bigint",
+  group_key: "nvarchar(max)",
+  batch_key: "nvarchar(max)",
+  batch_queue: "nvarchar(max)",
+  after_batch: "nvarchar(max)",
+  require_success: "bit",
+  replace_pending: "bit",
+  max_delay_ms: "bigint",
+  group_inherited: "bit",
+  batch_inherited: "bit",
+};
+
+/**
+ * A request has at most 2,100 parameters, so the follow-ups are one JSON array, which points into
+ * one value that holds all the payloads. Without a restart, XACT_ABORT makes THROW roll back.
+ */
+function sqlServerComplete(
+  { schema = "queuebox", restart }: Target,
+  claim: Claim,
+  result: Buffer | null,
+  followUps: Row[],
+): Statement {
+  let end = 1;
+  const elements = followUps.map(({ queue, payload, options }, ordinal) => {
+    const start = end;
+    end += payload.length;
+    return {
+      ...plain(options),
+      attributes: JSON.stringify(options.attributes),
+      metadata: JSON.stringify(options.metadata),
+      queue,
+      ordinal,
+      start,
+      size: payload.length,
+    };
+  });
+  const each = (format: (name: string, type: string) => string) =>
+    Object.entries(sqlServerTypes)
+      .map(([name, type]) => format(name, type))
+      .join(", ");
+  const sql = `${sqlServerGuard}
+    SET XACT_ABORT ${restart ? "OFF" : "ON"};
+    DECLARE @bytes varbinary(max) = CONVERT(varbinary(max), @p4);
+    DECLARE @payloads varbinary(max) = CONVERT(varbinary(max), @p5);
+    DECLARE @start bigint, @size bigint, ${each((name, type) => `@${name} ${type}`)};
+    DECLARE @follow_ups CURSOR;
+    BEGIN TRY
+      EXEC [${schema}].complete @queue = @p1, @message_id = @p2, @claim_token = @p3,
+        @result = @bytes;
+      SET @follow_ups = CURSOR FORWARD_ONLY STATIC READ_ONLY FOR
+        SELECT [start], [size], ${each((name) => `[${name}]`)}
+        FROM OPENJSON(@p6) WITH ([ordinal] int, [start] bigint, [size] bigint,
+          ${each((name, type) => `[${name}] ${type}`)})
+        ORDER BY [ordinal];
+      OPEN @follow_ups;
+      WHILE 1 = 1
+      BEGIN
+        FETCH NEXT FROM @follow_ups INTO @start, @size, ${each((name) => `@${name}`)};
+        IF @@FETCH_STATUS <> 0 BREAK;
+        SET @bytes = COALESCE(SUBSTRING(@payloads, @start, @size), 0x);
+        EXEC [${schema}].enqueue @payload = @bytes, ${each((name) => `@${name} = @${name}`)};
+      END;
+    END TRY
+    BEGIN CATCH
+      ${restart ? "IF @@TRANCOUNT > 0 ROLLBACK TRANSACTION; BEGIN TRANSACTION;" : ""}
+      THROW;
+    END CATCH`;
+  const payloads = concat(followUps.map(({ payload }) => payload));
+  return [sql, [...claim, result, payloads, JSON.stringify(elements)]];
 }
 
 function positional(options: Options): SqlValue[] {

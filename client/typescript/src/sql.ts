@@ -59,7 +59,8 @@ export function enqueueInTransaction<Input>(
 
 /**
  * Is like `enqueueInTransaction`, but also accepts a pool, or a connection outside a transaction.
- * The message has then committed when the call resolves.
+ * The message has then committed when the call resolves. Outside a transaction, a queue with an
+ * asynchronous schema needs a pool.
  */
 export function enqueueInDatabase<Input>(
   db: Database,
@@ -82,9 +83,13 @@ async function enqueue<Input>(
   const { client } = queue;
   const message = queue.prepare(data, options);
   const verdict = message.validateNow();
-  const guarded = needsTransaction && needsGuard(db);
-  // Without a transaction, nothing can overtake the statement, and nothing could undo it.
-  if (verdict && isOpen(db) === false) await verdict;
+  // On a connection, the statement cannot wait for the schema, because it could then join a later
+  // transaction. So it needs a transaction, which a refusal can undo.
+  const awaitsVerdict = verdict && !needsTransaction && db.kind === "pool";
+  const needsUndo = verdict && !needsTransaction && !awaitsVerdict;
+  const outside = needsUndo ? noPool : noTransaction;
+  const guarded = Boolean(needsTransaction || needsUndo) && needsGuard(db, outside);
+  if (awaitsVerdict) await verdict;
   if (client.recorder) {
     const { undo } = client.recorder(message);
     db.onRollback?.(undo);
@@ -98,9 +103,9 @@ async function enqueue<Input>(
     const running = runAll(db, statements);
     message.declare();
     const results = await running.catch((error: Error) => {
-      throw translate(db, error);
+      throw raised(db, error, "noTransaction") ? outside() : translate(db, error);
     });
-    checkGuard(db, results);
+    checkGuard(db, results, outside);
     await verdict?.catch(async (error: unknown) => {
       await abort(db, undefined); // the statement did not wait for the schema
       throw error;
@@ -121,11 +126,17 @@ async function enqueue<Input>(
  * without the completion. Except with mssql, you must still roll back. The reason `CLAIM_LOST`
  * means that another worker may have the message.
  */
-export async function completeInTransaction(
+export function completeInTransaction(
   tx: Database,
   job: Job,
   options: CompleteOptions = {},
 ): Promise<void> {
+  const completion = completeOrAbort(tx, job, options);
+  tx?.delayEnd?.(completion);
+  return completion.then(); // delayEnd must not hide a rejection that the caller ignores
+}
+
+async function completeOrAbort(tx: Database, job: Job, options: CompleteOptions): Promise<void> {
   const state = (job as Partial<ActiveJob<unknown>> | undefined)?.state;
   state?.beginTransaction();
   checkAdapter(tx);
@@ -153,7 +164,8 @@ export async function completeInTransaction(
     const { field, code } = Object(error) as { field?: string; code?: string };
     // The transaction has ended, or another statement has aborted it (25P02).
     if (field === "db" || code === "25P02") throw error;
-    await abort(tx, running ? error : undefined);
+    if (!running) await abortNow(tx, state?.handle?.client);
+    else if (!hasRestarted(tx, error)) await abort(tx, error);
     const inFollowUp = running && code === "INVALID_ARGUMENT" && field !== "result";
     throw inFollowUp ? invalidFollowUp(error) : error;
   }
@@ -167,7 +179,7 @@ async function complete(
 ): Promise<void> {
   const { client, info } = handle;
   const statements = dialects[tx.dialect].complete(
-    { schema: client.sqlSchema, guarded },
+    { schema: client.sqlSchema, guarded, restart: restarts(tx) },
     [info.queue, info.id, handle.token],
     result?.length ? toBuffer(result) : null,
     followUps.map((followUp) => toRow(client, followUp, info)),
@@ -175,9 +187,8 @@ async function complete(
   const running = runAll(tx, statements);
   for (const followUp of followUps) followUp.declare();
   try {
-    const results = await running;
-    checkGuard(tx, results);
-    if (results[0]!.length > 0) return;
+    checkGuard(tx, await running);
+    return;
   } catch (error) {
     if (!raised(tx, error, "claimLost")) throw translate(tx, error as Error);
   }
@@ -254,10 +265,15 @@ function noTransaction(): QueueBoxError {
   return v.invalid("db", problem);
 }
 
+function noPool(): QueueBoxError {
+  const problem = "is not in a transaction, and the schema is asynchronous; pass a pool";
+  return v.invalid("db", problem);
+}
+
 /** Throws if there is certainly no transaction, and returns true if the database must check. */
-function needsGuard(tx: Database): boolean {
+function needsGuard(tx: Database, outside = noTransaction): boolean {
   const open = isOpen(tx);
-  if (open === false) throw noTransaction();
+  if (open === false) throw outside();
   return !open;
 }
 
@@ -266,8 +282,29 @@ function isOpen(tx: Database): boolean | undefined {
 }
 
 /** The other databases raise an error instead. */
-function checkGuard(tx: Database, results: Rows[]): void {
-  if (tx.dialect === "postgres" && results.at(-1)!.length === 0) throw noTransaction();
+function checkGuard(tx: Database, results: Rows[], outside = noTransaction): void {
+  if (tx.dialect === "postgres" && results.at(-1)!.length === 0) throw outside();
+}
+
+function restarts(tx: Database): boolean {
+  return tx.dialect !== "postgres" && tx.restartable !== false;
+}
+
+/** Reports whether a completion's own statement has done all that `abort` would do. */
+function hasRestarted(tx: Database, error: unknown): boolean {
+  return restarts(tx) && !tx.rollback && error instanceof QueueBoxError;
+}
+
+/** Is like `abort`, but gets ahead of a COMMIT that does not wait for the failed completion. */
+async function abortNow(tx: Database, client: Context | undefined): Promise<void> {
+  if (client && tx.dialect === "mysql" && restarts(tx)) {
+    // The completion of no message fails, and checks for a transaction in the same statement.
+    const target = { schema: client.sqlSchema, guarded: true, restart: true };
+    const statements = dialects.mysql.complete(target, ["", "", ""], null, []);
+    const error = await runAll(tx, statements).catch((error: unknown) => error);
+    if (raised(tx, error, "invalid") || raised(tx, error, "noTransaction")) return;
+  }
+  await abort(tx, undefined);
 }
 
 /**
@@ -276,8 +313,8 @@ function checkGuard(tx: Database, results: Rows[]): void {
  * an abort could then reach the connection's next user.
  */
 async function abort(tx: Database, failure: unknown): Promise<void> {
-  // Outside a transaction, PostgreSQL's abort has no effect, so it need not wait for a check.
-  const immediate = tx.dialect === "postgres" && !failure;
+  // Outside a transaction, these aborts have no effect, so they need not wait for a check.
+  const immediate = tx.dialect === "sqlserver" || (tx.dialect === "postgres" && !failure);
   if (!(isOpen(tx) ?? (immediate || (await needsAbort(tx, failure))))) return;
   const statements = dialects[tx.dialect].abort.map((sql): Statement => [sql, []]);
   // PostgreSQL's last statement fails on purpose. Others fail if the connection has ended.
@@ -296,17 +333,12 @@ async function needsAbort(tx: Database, failure: unknown): Promise<boolean> {
       () => undefined,
       (error: { code?: unknown }) => error,
     );
-  switch (tx.dialect) {
-    case "postgres":
-      // A transaction in which a statement has failed refuses every query.
-      return (await errorOf("SELECT 1"))?.code === "25P02";
-    case "mysql":
-      if (mysqlRollbacks.includes((failure as { errno?: number } | undefined)?.errno)) return true;
-      // Only a transaction keeps a savepoint.
-      return !(await errorOf("SAVEPOINT queuebox_open", "RELEASE SAVEPOINT queuebox_open"));
-    case "sqlserver":
-      return true;
-  }
+  // A transaction in which a statement has failed refuses every query.
+  if (tx.dialect === "postgres") return (await errorOf("SELECT 1"))?.code === "25P02";
+  // Only a transaction keeps a savepoint.
+  const ended = await errorOf("SAVEPOINT queuebox_open", "RELEASE SAVEPOINT queuebox_open");
+  const { errno } = Object(failure) as { errno?: number };
+  return !ended || (!restarts(tx) && mysqlRollbacks.includes(errno));
 }
 
 /**

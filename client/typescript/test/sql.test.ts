@@ -5,7 +5,11 @@ import { context, propagation } from "@opentelemetry/api";
 import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
 import { bytes, Client, Worker, type Handler } from "@queuebox/client";
 import { createTracer } from "@queuebox/client/otel";
-import { completeInTransaction, enqueueInTransaction } from "@queuebox/client/sql";
+import {
+  completeInTransaction,
+  enqueueInDatabase,
+  enqueueInTransaction,
+} from "@queuebox/client/sql";
 import {
   connect,
   connectDatabase,
@@ -184,7 +188,7 @@ for (const engine of ["postgres", "mysql"] as const) {
       await assert.rejects(run, { reasonCode: "invalid_follow_up", lastError: /ordering_key/ });
     });
 
-    await t.test("an enqueue sends one statement, and a completion one for each part", async () => {
+    await t.test("an enqueue and a completion each send one statement", async () => {
       const { queue, job } = await claimOne();
       const run = mock.fn(db.run.bind(db));
       await sql("BEGIN");
@@ -192,7 +196,7 @@ for (const engine of ["postgres", "mysql"] as const) {
       assert.equal(run.mock.callCount(), 1);
       job.followUp(queue, 2);
       await completeInTransaction({ ...db, run }, job);
-      assert.equal(run.mock.callCount(), engine === "postgres" ? 2 : 3);
+      assert.equal(run.mock.callCount(), 2);
     });
 
     await t.test("a call neither joins nor aborts the connection's next transaction", async () => {
@@ -226,6 +230,84 @@ for (const engine of ["postgres", "mysql"] as const) {
       await assert.rejects(call, /does not match the schema/);
       await sql("COMMIT");
       await assert.rejects(queue.state({ idempotencyKey: "invalid" }), { code: "NOT_FOUND" });
+    });
+
+    await t.test("a connection in autocommit stores no message that a schema refuses", async () => {
+      const { queue } = connect(address);
+      await queue.enqueue(1);
+      const validate = () => Promise.resolve({ issues: [{ message: "invalid" }] });
+      const schema = { "~standard": { version: 1, vendor: "test", validate } } as const;
+      const task = queue.task<unknown>("next", { schema });
+      const options = { idempotencyKey: "autocommit" };
+      for (const connection of [{ ...db, isOpen: undefined }, db]) {
+        const error: unknown = await enqueueInDatabase(connection, task, 1, options).catch(String);
+        await assert.rejects(queue.state(options), { code: "NOT_FOUND" });
+        assert.match(String(error), /asynchronous; pass a pool/);
+      }
+    });
+
+    await t.test("no handler gets a message that a schema refuses after the commit", async () => {
+      const { client, queue: named } = connect(address);
+      await named.enqueue(1, { delayMs: 3e10 }); // creates the queue
+      let committed: Promise<unknown> = Promise.resolve();
+      const validate = async () => {
+        await Promise.resolve();
+        await committed;
+        return { issues: [{ message: "invalid" }] };
+      };
+      const schema = { "~standard": { version: 1, vendor: "test", validate } } as const;
+      const queue = client.queue<unknown>(named.name, { schema });
+      const reference = { idempotencyKey: "late" };
+      await sql("BEGIN");
+      const call = enqueueInTransaction(db, queue, 1, reference);
+      committed = sql("COMMIT");
+      await assert.rejects(call, /does not match the schema/);
+      const worker = new Worker(client).handle(queue, () => {});
+      await worker.start();
+      const result = queue.result(reference, hang).finally(() => worker.stop());
+      await assert.rejects(result, { reasonCode: "decode_error" });
+    });
+
+    await t.test("a failed completion spares the connection's next transaction", async () => {
+      const { queue, job } = await claimOne();
+      job.followUp(queue, 1, { orderingKey: "k".repeat(300) });
+      await sql("BEGIN; INSERT INTO item VALUES (1)");
+      await Promise.all([
+        assert.rejects(completeInTransaction(db, job), { field: "ordering_key" }),
+        sql("COMMIT; BEGIN; INSERT INTO item VALUES (2)"),
+      ]);
+      await sql("COMMIT");
+      assert.deepEqual(await sql("SELECT n FROM item"), [{ n: 2 }]);
+    });
+
+    await t.test("a completion that cannot restart the transaction undoes itself", async () => {
+      const { queue, sent, job } = await claimOne();
+      job.followUp(queue, 1, { idempotencyKey: "first" });
+      job.followUp(queue, 2, { orderingKey: "k".repeat(300) });
+      await sql("BEGIN");
+      const call = completeInTransaction({ ...db, restartable: false }, job);
+      await Promise.all([assert.rejects(call, { field: "ordering_key" }), sql("COMMIT")]);
+      assert.equal((await sent.state()).state, "PROCESSING");
+      await assert.rejects(queue.state({ idempotencyKey: "first" }), { code: "NOT_FOUND" });
+    });
+
+    await t.test("follow-ups keep their bytes and options", async () => {
+      const { job } = await claimOne();
+      const { client, queue: named } = connect(address);
+      const queue = client.queue<Uint8Array>(`${named.name}é`, { codec: bytes });
+      const options = { orderingKey: "🔑", attributes: { 'a"': "é\\🔑" } };
+      const payloads = [[0, 0xff, 0x5c], [], Array<number>(70_000).fill(0x80)];
+      for (const payload of payloads) job.followUp(queue, new Uint8Array(payload), options);
+      await sql("BEGIN");
+      await completeInTransaction(db, job);
+      await sql("COMMIT");
+      await queue.enqueue(new Uint8Array(), { delayMs: 3e10 }); // creates the queue
+      for (const payload of payloads) {
+        const [next] = await queue.claim(wait);
+        assert.deepEqual([...next!.data], payload);
+        assert.deepEqual({ ...next, ...options }, { ...next });
+        await next!.complete();
+      }
     });
 
     await t.test("a completion carries 1,000 follow-ups", async () => {

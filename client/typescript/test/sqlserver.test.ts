@@ -11,7 +11,7 @@ const address = await startServer();
 
 function begin(respond: () => object) {
   const tx = new mssql.Transaction(new mssql.ConnectionPool({ server: "unused" }));
-  const calls: { sql: string; argument: (name: string) => unknown }[] = [];
+  const calls: { sql: string; values: unknown[]; argument: (name: string) => unknown }[] = [];
   mock.method(tx, "request", () => {
     const request = new mssql.Request(tx);
     mock.method(request, "query", (sql: string) => {
@@ -19,7 +19,8 @@ function begin(respond: () => object) {
         const placeholder = new RegExp(`@${name} [^@]*@(p\\d+)`).exec(sql)![1]!;
         return request.parameters[placeholder]!.value as unknown;
       };
-      calls.push({ sql, argument });
+      const values = Object.values(request.parameters).map(({ value }) => value as unknown);
+      calls.push({ sql, values, argument });
       return Promise.resolve().then(respond);
     });
     return request;
@@ -94,18 +95,43 @@ test("an argument error names the field", async () => {
   });
 });
 
+test("a completion with 1,000 follow-ups is one request with six parameters", async () => {
+  const { queue } = connect(address);
+  await queue.enqueue(1);
+  const [job] = await queue.claim({ waitMs: hang.timeoutMs });
+  const numbers = [...Array(1000).keys()];
+  for (const n of numbers) job!.followUp(queue, n, { attributes: { a: "1" } });
+  const { tx, calls } = begin(() => ({}));
+  await completeInTransaction(tx, job!);
+  assert.deepEqual(
+    calls.map(({ values }) => values.length),
+    [6],
+  );
+
+  const [payloads, json] = calls[0]!.values.slice(4) as [Buffer, string];
+  const elements = JSON.parse(json) as { start: number; size: number; attributes: string }[];
+  assert.deepEqual(
+    elements.map(({ start, size }) => payloads.toString("utf8", start - 1, start - 1 + size)),
+    numbers.map(String),
+  );
+  assert.equal(elements[0]!.attributes, '{"a":"1"}');
+});
+
 test("only a lost claim rolls the transaction back", async () => {
   const { queue } = connect(address);
   await queue.enqueue(1);
   const [job] = await queue.claim({ waitMs: hang.timeoutMs });
 
-  const held = begin(() => ({ recordset: [{ outcome: "completed" }] }));
+  const held = begin(() => ({}));
   await completeInTransaction(held.tx, job!, { result: 7 });
   assert.equal(held.calls[0]!.argument("message_id"), job!.id);
   assert.deepEqual(held.calls[0]!.argument("bytes"), Buffer.from("7"));
   assert.equal(held.rollback.callCount(), 0);
 
-  const lost = begin(() => ({ recordset: [] }));
+  const lost = begin(() => {
+    const cause = Object.assign(new Error("queuebox: claim_lost"), { info: { number: 51001 } });
+    throw new mssql.RequestError(cause, "EREQUEST");
+  });
   await assert.rejects(completeInTransaction(lost.tx, job!), { reason: "CLAIM_LOST" });
   assert.equal(lost.rollback.callCount(), 1);
 });

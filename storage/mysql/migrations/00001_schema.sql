@@ -705,10 +705,6 @@ BEGIN
     DECLARE v_action INT DEFAULT CASE p_action WHEN 'complete' THEN 1 WHEN 'retry' THEN 2 WHEN 'dead_letter' THEN 3 END;
     DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
     DECLARE v_time DATETIME(6);
-    IF p_action = 'complete_in_transaction' THEN
-        CALL queuebox_check_transaction();
-        SET v_action = 1;
-    END IF;
     CALL queuebox_mark(p_queue, v_action, p_message_id, p_claim_token, p_delay_ms, IF(v_action = 3, p_reason_code, NULL),
         IF(v_action = 1, NULL, p_error), IF(v_action = 1, p_result, NULL), FALSE, v_outcome, v_dead_reason, v_time, v_delay_us);
     SELECT CASE v_outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
@@ -922,6 +918,71 @@ BEGIN
         v_content_type, v_ordering_key, v_group_key, v_batch_queue, v_batch_key, v_key, v_attributes, v_metadata, v_flow, p_payload);
     DO LAST_INSERT_ID(v_last_insert_id);
     SET o_reference = v_key;
+END
+-- +goose StatementEnd
+
+-- Completes a claimed message and enqueues its follow-ups, or does neither, so that a COMMIT that is
+-- queued behind the call cannot store a part. With p_restart, an error also replaces the caller's
+-- transaction with a read-only one. Each follow-up is three lengths of four bytes, and then the
+-- queue, payload and options. JSON would inflate the payloads and be parsed again for each element.
+DROP PROCEDURE IF EXISTS queuebox_complete_in_transaction;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_complete_in_transaction(
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_result LONGBLOB,
+    IN p_follow_ups LONGBLOB,
+    IN p_restart BOOLEAN)
+    MODIFIES SQL DATA SQL SECURITY DEFINER
+BEGIN
+    DECLARE v_size BIGINT DEFAULT OCTET_LENGTH(p_follow_ups);
+    -- Each use of a variable copies its value, so the follow-ups pass through a smaller buffer.
+    DECLARE v_step BIGINT DEFAULT v_size DIV 64 + 1024;
+    DECLARE v_read, v_used BIGINT DEFAULT 0;
+    DECLARE v_buffer, v_header, v_fields LONGBLOB DEFAULT '';
+    DECLARE v_queue_bytes, v_payload_bytes, v_options_bytes, v_bytes BIGINT;
+    DECLARE v_reference VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}};
+    CALL queuebox_check_transaction();
+    SAVEPOINT queuebox_complete;
+    BEGIN
+        DECLARE EXIT HANDLER FOR SQLEXCEPTION
+        BEGIN
+            IF p_restart THEN
+                ROLLBACK;
+                START TRANSACTION READ ONLY;
+            ELSE
+                BEGIN
+                    -- A deadlock has already undone the transaction, and its savepoints with it.
+                    DECLARE CONTINUE HANDLER FOR 1305 BEGIN END;
+                    ROLLBACK TO SAVEPOINT queuebox_complete;
+                END;
+            END IF;
+            RESIGNAL;
+        END;
+        CALL queuebox_complete(p_queue, p_message_id, p_claim_token, p_result);
+        WHILE v_used < v_size DO
+            SET v_header = LEFT(v_buffer, 12);
+            SET v_queue_bytes = CONV(CONCAT('0', HEX(SUBSTRING(v_header, 1, 4))), 16, 10);
+            SET v_payload_bytes = CONV(CONCAT('0', HEX(SUBSTRING(v_header, 5, 4))), 16, 10);
+            SET v_options_bytes = CONV(CONCAT('0', HEX(SUBSTRING(v_header, 9, 4))), 16, 10);
+            SET v_bytes = 12 + v_queue_bytes + v_payload_bytes + v_options_bytes;
+            IF v_used + v_bytes <= v_read THEN
+                SET v_fields = SUBSTRING(v_buffer, 13, v_bytes - 12);
+                SET v_buffer = SUBSTRING(v_buffer, v_bytes + 1);
+                SET v_used = v_used + v_bytes;
+                CALL queuebox_enqueue(CONVERT(LEFT(v_fields, v_queue_bytes) USING utf8mb4),
+                    SUBSTRING(v_fields, v_queue_bytes + 1, v_payload_bytes),
+                    CONVERT(RIGHT(v_fields, v_options_bytes) USING utf8mb4), v_reference);
+            ELSEIF v_read < v_size THEN
+                SET v_buffer = CONCAT(v_buffer, SUBSTRING(p_follow_ups, v_read + 1, v_step));
+                SET v_read = LEAST(v_read + v_step, v_size);
+            ELSE
+                CALL queuebox_reject('follow_ups_malformed: a length exceeds the rest of the value');
+            END IF;
+        END WHILE;
+    END;
+    RELEASE SAVEPOINT queuebox_complete;
 END
 -- +goose StatementEnd
 

@@ -237,7 +237,8 @@ for (const engine of ["postgres", "mysql"] as const) {
     await support.migrate(url);
     const { sql } = await support.connectDatabase(url);
     const incoming = engine === "postgres" ? "queuebox.incoming" : "incoming";
-    const queue = support.connect("127.0.0.1:1").client.queue("orders", { schema: anyNumber });
+    const { client } = support.connect("127.0.0.1:1");
+    const queue = client.queue("orders", { schema: anyNumber });
 
     /** Counts and deletes the committed messages. */
     async function take(): Promise<number> {
@@ -270,8 +271,10 @@ for (const engine of ["postgres", "mysql"] as const) {
           begin((tx) => qb.enqueueInTransaction(tx, queue, "x" as never)),
           refused,
         );
-        if (outside().kind === "pool")
-          await assert.rejects(qb.enqueueInDatabase(outside(), queue, "x" as never), refused);
+        await assert.rejects(
+          qb.enqueueInDatabase(outside(), queue, "x" as never),
+          outside().kind === "pool" ? refused : { field: "db" },
+        );
         assert.equal(await take(), 0);
       });
 
@@ -352,10 +355,11 @@ for (const engine of ["postgres", "mysql"] as const) {
       }
 
       await t.test(`${name}: outside a transaction, a message commits at once`, async () => {
-        await qb.enqueueInDatabase(outside(), queue, 1);
+        const target = outside().kind === "pool" ? queue : client.queue<number>("orders");
+        await qb.enqueueInDatabase(outside(), target, 1);
         assert.equal(await take(), 1);
         await begin(select);
-        await qb.enqueueInDatabase(outside(), queue, 1);
+        await qb.enqueueInDatabase(outside(), target, 1);
         assert.equal(await take(), 1);
       });
     }
@@ -442,6 +446,37 @@ for (const engine of ["postgres", "mysql"] as const) {
         });
       }
 
+      await t.test(
+        `${name}: nothing commits after a failed completion that is not awaited`,
+        async () => {
+          for (const nested of [false, true]) {
+            for (const fault of ["claim", "follow-up", "result"]) {
+              const { queue, sent, job } = await claimOne();
+              job.followUp(queue, 1, { idempotencyKey: "first" });
+              if (fault === "follow-up") job.followUp(queue, 2, { orderingKey: "k".repeat(300) });
+              let failure: Promise<unknown> | undefined;
+              const work: Work = async (tx) => {
+                await insert(tx);
+                if (fault === "claim") await qb.completeInTransaction(tx, job);
+                const result = fault === "result" ? 1n : 1;
+                failure = qb.completeInTransaction(tx, job, { result }).catch((e: unknown) => e);
+              };
+              await begin((tx, nest) => (nested ? nest(work) : work(tx, nest))).catch(() => {});
+              assert.ok((await failure) instanceof Error, fault);
+
+              // The connection is usable again, and in no transaction.
+              await qb.enqueueInDatabase(outside(), queue, 3, { idempotencyKey: "later" });
+              await queue.state({ idempotencyKey: "later" });
+              const rows = await sql("SELECT n FROM item");
+              await other.run("DELETE FROM item", []);
+              assert.deepEqual(rows, [], `${fault}, nested: ${nested}`);
+              assert.equal((await sent.state()).state, "PROCESSING");
+              await assert.rejects(queue.state({ idempotencyKey: "first" }), { code: "NOT_FOUND" });
+            }
+          }
+        },
+      );
+
       await t.test(`${name}: all rows or none commit after a refused enqueue`, async () => {
         const { queue } = support.connect(address);
         let failure: unknown;
@@ -515,8 +550,8 @@ for (const engine of ["postgres", "mysql"] as const) {
 }
 
 /**
- * Replaces the methods of tedious that need SQL Server. A settlement returns no row, so every claim
- * is lost. The result lists the INSERT statements that have committed.
+ * Replaces the methods of tedious that need SQL Server. Every completion fails with a lost
+ * claim. The result lists the INSERT statements that have committed.
  */
 function simulateSqlServer(t: TestContext): string[] {
   type Session = tedious.Connection;
@@ -554,12 +589,17 @@ function simulateSqlServer(t: TestContext): string[] {
     },
     execSql(this: Session, request: tedious.Request) {
       const sql = request.sqlTextOrProcedure!;
-      if (sql.includes("ROLLBACK")) end(this, 3903);
+      const lost = sql.includes(".complete ")
+        ? Object.assign(new tedious.RequestError("queuebox: claim_lost"), { number: 51001 })
+        : undefined;
+      if (sql.includes("XACT_ABORT ON")) this.emit("rollbackTransaction");
+      if (/ROLLBACK|XACT_ABORT ON/.test(sql)) end(this, 3903);
       if (sql.includes("BEGIN TRANSACTION")) begin(this);
       if (sql.startsWith("INSERT")) (pending.get(this) ?? committed).push(sql);
       setImmediate(() => {
         if (/^select/i.test(sql)) describeSession(request);
-        request.callback(undefined, 0, []);
+        if (lost) (this as EventEmitter).emit("errorMessage", lost);
+        request.callback(lost, 0, []);
       });
     },
   };
@@ -654,6 +694,14 @@ test("a lost claim on a simulated SQL Server", async (t) => {
         await assert.rejects(ignored);
         assert.equal(committed.length, 0);
       }
+
+      let failed!: Promise<void>;
+      await transact(async (tx) => {
+        await insert(tx);
+        failed = assert.rejects(complete(tx), { reason: "CLAIM_LOST" });
+      }).catch(() => {});
+      await failed;
+      assert.equal(committed.length, 0);
 
       await transact(insert);
       assert.equal(committed.length, 1);
