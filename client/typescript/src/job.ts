@@ -97,9 +97,13 @@ export class JobState {
 
   /**
    * Encodes a completion in a transaction, which must not wait. `validated` rejects if an
-   * asynchronous schema refuses a part of it.
+   * asynchronous schema refuses a part of it, and `pending` is true if there is such a schema.
    */
-  encodeNow(value: unknown): { completion: Completion; validated: () => Promise<void> } {
+  encodeNow(value: unknown): {
+    completion: Completion;
+    pending: boolean;
+    validated: () => Promise<void>;
+  } {
     const { followUps } = this;
     let verdicts: (Promise<unknown> | undefined)[];
     try {
@@ -117,7 +121,8 @@ export class JobState {
       }
       await resultVerdict;
     };
-    return { completion: { type: "complete", result, followUps }, validated };
+    const pending = [...verdicts, resultVerdict].some(Boolean);
+    return { completion: { type: "complete", result, followUps }, pending, validated };
   }
 
   #encodeResult(value: unknown): Uint8Array | undefined {

@@ -3,6 +3,7 @@
 // Each call queues all its statements before its first `await`. A later statement could run after
 // the caller's COMMIT or ROLLBACK, such as when another member of a Promise.all fails.
 
+import { randomBytes } from "node:crypto";
 import { allInOrder } from "./async.js";
 import type { Context } from "./config.js";
 import {
@@ -14,7 +15,7 @@ import {
   type Rows,
   type Statement,
 } from "./dialects.js";
-import { claimLost, QueueBoxError, tooLarge } from "./errors.js";
+import { claimLost, errorText, QueueBoxError, tooLarge } from "./errors.js";
 import type { Handle } from "./handle.js";
 import type { ActiveJob, Job } from "./job.js";
 import {
@@ -100,16 +101,14 @@ async function enqueue<Input>(
   return client.tracer.send(queue.queueName, 1, async () => {
     const row = toRow(client, message);
     const statements = dialects[db.dialect].enqueue({ schema: client.sqlSchema, guarded }, row);
-    const running = runAll(db, statements);
+    const marker = verdict && !awaitsVerdict ? markTransaction(db) : undefined;
+    const running = runAll(db, [...(marker?.statements ?? []), ...statements]);
     message.declare();
     const results = await running.catch((error: Error) => {
       throw raised(db, error, "noTransaction") ? outside() : translate(db, error);
     });
     checkGuard(db, results, outside);
-    await verdict?.catch(async (error: unknown) => {
-      await abort(db, undefined); // the statement did not wait for the schema
-      throw error;
-    });
+    await verdict?.catch((error: unknown) => refuseLate(db, marker!, results, error));
     return { idempotencyKey: row.options.idempotency_key };
   });
 }
@@ -142,10 +141,11 @@ async function completeOrAbort(tx: Database, job: Job, options: CompleteOptions)
   checkAdapter(tx);
   const guarded = needsGuard(tx);
   let running = false;
+  let awaitSchemas: () => Promise<void>;
   try {
     if (!state) throw v.invalid("job", "must be the object from a Worker or from queue.claim()");
     v.checkOptions(options, { result: v.anything });
-    const { completion, validated } = state.encodeNow(options.result);
+    const { completion, pending, validated } = state.encodeNow(options.result);
     const { handle } = state;
     if (!handle) {
       await validated();
@@ -155,11 +155,13 @@ async function completeOrAbort(tx: Database, job: Job, options: CompleteOptions)
     handle.thread.poll();
     handle.checkHeld();
     running = true;
-    await handle.client.tracer.settle("complete", handle.info, () =>
-      complete(tx, guarded, handle, completion),
-    );
-    running = false;
-    await validated();
+    const marker = pending ? markTransaction(tx) : undefined;
+    let results: Rows[] = [];
+    await handle.client.tracer.settle("complete", handle.info, async () => {
+      results = await complete(tx, guarded, handle, completion, marker);
+    });
+    awaitSchemas = () =>
+      validated().catch((error: unknown) => refuseLate(tx, marker!, results, error));
   } catch (error) {
     const { field, code } = Object(error) as { field?: string; code?: string };
     // The transaction has ended, or another statement has aborted it (25P02).
@@ -169,6 +171,7 @@ async function completeOrAbort(tx: Database, job: Job, options: CompleteOptions)
     const inFollowUp = running && code === "INVALID_ARGUMENT" && field !== "result";
     throw inFollowUp ? invalidFollowUp(error) : error;
   }
+  await awaitSchemas();
 }
 
 async function complete(
@@ -176,7 +179,8 @@ async function complete(
   guarded: boolean,
   handle: Handle,
   { result, followUps }: Completion,
-): Promise<void> {
+  marker: Marker | undefined,
+): Promise<Rows[]> {
   const { client, info } = handle;
   const statements = dialects[tx.dialect].complete(
     { schema: client.sqlSchema, guarded, restart: restarts(tx) },
@@ -184,11 +188,12 @@ async function complete(
     result?.length ? toBuffer(result) : null,
     followUps.map((followUp) => toRow(client, followUp, info)),
   );
-  const running = runAll(tx, statements);
+  const running = runAll(tx, [...(marker?.statements ?? []), ...statements]);
   for (const followUp of followUps) followUp.declare();
   try {
-    checkGuard(tx, await running);
-    return;
+    const results = await running;
+    checkGuard(tx, results);
+    return results;
   } catch (error) {
     if (!raised(tx, error, "claimLost")) throw translate(tx, error as Error);
   }
@@ -293,6 +298,68 @@ function restarts(tx: Database): boolean {
 /** Reports whether a completion's own statement has done all that `abort` would do. */
 function hasRestarted(tx: Database, error: unknown): boolean {
   return restarts(tx) && !tx.rollback && error instanceof QueueBoxError;
+}
+
+/** Recognizes a transaction, so that a late verdict does not abort the connection's next one. */
+interface Marker {
+  /** They precede the call's own statements. */
+  statements: Statement[];
+  /** Takes the results of the call's statements. On PostgreSQL, it also fails that transaction. */
+  isCurrent(results: Rows[]): Promise<boolean>;
+}
+
+function markTransaction(tx: Database): Marker {
+  const errorOf = (...statement: Statement) =>
+    runAll(tx, [statement]).then(
+      () => undefined,
+      (error: { code?: unknown }) => error,
+    );
+  switch (tx.dialect) {
+    case "postgres":
+      return {
+        statements: [["SELECT pg_catalog.txid_current()::text AS id", []]],
+        async isCurrent(results) {
+          const { id } = results[0]![0] as { id: string };
+          const error = await errorOf(
+            `SELECT ('a schema refused a message in ' || id)::integer
+              FROM pg_catalog.txid_current_if_assigned() AS id WHERE id::text = $1::text`,
+            [id],
+          );
+          return error?.code === "22P02" || error?.code === "25P02";
+        },
+      };
+    case "mysql": {
+      const savepoint = `SAVEPOINT queuebox_${randomBytes(8).toString("hex")}`;
+      return {
+        statements: [[savepoint, []]],
+        isCurrent: async () => !(await errorOf(`RELEASE ${savepoint}`, [])),
+      };
+    }
+    case "sqlserver":
+      // Its libraries refuse the statements of a transaction that has ended.
+      return { statements: [], isCurrent: () => Promise.resolve(isOpen(tx) !== false) };
+  }
+}
+
+/** Throws the error of an asynchronous schema, for which the call's statements did not wait. */
+async function refuseLate(
+  tx: Database,
+  marker: Marker,
+  results: Rows[],
+  error: unknown,
+): Promise<never> {
+  if (await marker.isCurrent(results)) {
+    await abort(tx, error);
+    throw error;
+  }
+  const status = error instanceof QueueBoxError ? error : undefined;
+  const message =
+    `${status?.message ?? errorText(error)}; the transaction ended before the schema answered, ` +
+    "so a commit has stored the message; await this call before you commit";
+  throw new QueueBoxError(
+    { ...status, code: "INVALID_ARGUMENT", message, outcomeUnknown: true },
+    { cause: error },
+  );
 }
 
 /** Is like `abort`, but gets ahead of a COMMIT that does not wait for the failed completion. */

@@ -261,12 +261,34 @@ for (const engine of ["postgres", "mysql"] as const) {
       await sql("BEGIN");
       const call = enqueueInTransaction(db, queue, 1, reference);
       committed = sql("COMMIT");
-      await assert.rejects(call, /does not match the schema/);
+      await assert.rejects(call, { message: /does not match the schema/, outcomeUnknown: true });
       const worker = new Worker(client).handle(queue, () => {});
       await worker.start();
       const result = queue.result(reference, hang).finally(() => worker.stop());
       await assert.rejects(result, { reasonCode: "decode_error" });
     });
+
+    for (const name of ["enqueue", "completion"]) {
+      await t.test(`a schema that refuses a late ${name} spares the next transaction`, async () => {
+        const { queue, job } = await claimOne();
+        let begun: Promise<unknown> = Promise.resolve();
+        const validate = async () => {
+          await Promise.resolve();
+          await begun;
+          return { issues: [{ message: "invalid" }] };
+        };
+        const schema = { "~standard": { version: 1, vendor: "test", validate } } as const;
+        const task = queue.task<unknown>("next", { schema });
+        job.followUp(task, 1);
+        await sql("BEGIN");
+        const call =
+          name === "enqueue" ? enqueueInTransaction(db, task, 1) : completeInTransaction(db, job);
+        begun = sql("ROLLBACK; BEGIN; INSERT INTO item VALUES (1)");
+        await assert.rejects(call, /does not match the schema/);
+        await sql("COMMIT");
+        assert.deepEqual(await sql("SELECT n FROM item"), [{ n: 1 }]);
+      });
+    }
 
     await t.test("a failed completion spares the connection's next transaction", async () => {
       const { queue, job } = await claimOne();
