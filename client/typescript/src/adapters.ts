@@ -64,7 +64,22 @@ export function fromPostgresJs(sql: {
     dialect: "postgres",
     kind: "savepoint" in sql ? "transaction" : outside,
     run: async (text, values) => sql.unsafe(text, values as never[]).then((rows) => rows),
+    refuseCommit: postgresJsRefusal(sql),
   };
+}
+
+/**
+ * postgres.js never answers a statement that is queued behind its COMMIT, so an abort could hang.
+ * Instead, its `prepare` replaces the COMMIT with PREPARE TRANSACTION, which fails and rolls back
+ * if the identifier has 200 bytes or more.
+ */
+function postgresJsRefusal(sql: unknown): (() => void) | undefined {
+  const { savepoint, prepare } = Object(sql) as {
+    savepoint?: unknown;
+    prepare?: (id: string) => void;
+  };
+  if (!savepoint || !prepare) return undefined;
+  return () => prepare("cannot commit after a failed QueueBox call".padEnd(200, "."));
 }
 
 /** Adapts a connection or a pool from `mysql2/promise`. */
@@ -248,6 +263,7 @@ export function fromDrizzle<Query>(
     run: async (text, values) =>
       tx.execute(sql(...template(text, values))).then((response) => rowsOf(dialect, response)),
     isOpen: () => inPgTransaction(client),
+    refuseCommit: postgresJsRefusal(client),
     onRollback: (undo) => watchPgTransaction(client, undo),
   };
 }

@@ -36,6 +36,8 @@ export interface Database {
   isOpen?(): boolean | undefined;
   /** Replaces the statements that keep the transaction from committing after a failure. */
   rollback?(): Promise<unknown>;
+  /** Does the same without a statement, and has no effect once the transaction has ended. */
+  refuseCommit?(): void;
   /**
    * Set it to false if a failed completion must not replace the transaction on MySQL or SQL Server,
    * because the library would then return the connection to its pool in a transaction.

@@ -380,6 +380,7 @@ async function abortNow(tx: Database, client: Context | undefined): Promise<void
  * an abort could then reach the connection's next user.
  */
 async function abort(tx: Database, failure: unknown): Promise<void> {
+  if (tx.refuseCommit) return tx.refuseCommit();
   // Outside a transaction, these aborts have no effect, so they need not wait for a check.
   const immediate = tx.dialect === "sqlserver" || (tx.dialect === "postgres" && !failure);
   if (!(isOpen(tx) ?? (immediate || (await needsAbort(tx, failure))))) return;
