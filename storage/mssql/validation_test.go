@@ -53,7 +53,8 @@ var validators = map[string]validator{
 		maps:   `'(\w+)' THEN\s+CALL queuebox_check_map\(v_name, v_value, (\d+)\)`,
 		format: `p_ARGUMENT REGEXP '\^PREFIX\[(?P<class>\S+)\]\{(?P<n>\d+)\}\$'`,
 		// A T-SQL batch checks @@TRANCOUNT itself, so only MySQL's procedures check for a transaction.
-		differs: `^no_transaction$|` + optionProblems,
+		// Only MySQL has a procedure that takes follow-ups.
+		differs: `^no_transaction$|^follow_ups_malformed$|` + optionProblems,
 	},
 	"mssql": {
 		names:   `encode_name N('\w+')`,
