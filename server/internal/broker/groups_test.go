@@ -106,7 +106,8 @@ func TestF5FollowUpWithUnknownBatchCreatesNoQueue(t *testing.T) {
 
 // The periodic jobs alone would take up to a second for each of these steps.
 func TestW3MembersAreDeliveredWhenDue(t *testing.T) {
-	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
+	replicatest.WithIdleReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
+		h.Start()
 		claimAfter := func(want time.Duration) storage.Claimed {
 			t.Helper()
 			began := time.Now()
@@ -134,7 +135,10 @@ func TestW3MembersAreDeliveredWhenDue(t *testing.T) {
 }
 
 func TestW3MembersThatOthersDelayAreDeliveredWhenDue(t *testing.T) {
-	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
+	replicatest.WithIdleReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
+		// If a's jobs ran, they could admit the member first. SQLite has no notifications, so b would
+		// then find it only at its next poll.
+		b.Start()
 		const delay = 200 * time.Millisecond
 		requireDue := func() {
 			t.Helper()

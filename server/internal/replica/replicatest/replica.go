@@ -170,15 +170,23 @@ func Simulate(t *testing.T, configure func(*options.Options), test func(*testing
 // virtual clock.
 func WithReplicas(t *testing.T, test func(t *testing.T, a, b *Replica)) {
 	t.Helper()
+	WithIdleReplicas(t, func(t *testing.T, a, b *Replica) {
+		test(t, a.Start(), b.Start())
+	})
+}
+
+// WithIdleReplicas is like WithReplicas, but a replica runs no background work until it is started.
+func WithIdleReplicas(t *testing.T, test func(t *testing.T, a, b *Replica)) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "q.db")
 		store := openVirtual(t, path)
-		start := func(name string) *Replica {
+		attach := func(name string) *Replica {
 			h := Attach(t, store, func(o *options.Options) { o.Replica = name })
 			h.Path = path
-			return h.Start()
+			return h
 		}
-		test(t, start("a"), start("b"))
+		test(t, attach("a"), attach("b"))
 	})
 }
 
