@@ -36,10 +36,16 @@ type requestCodec struct {
 	// plans holds the field layout of every request type of the QueueBox services. It is read-only
 	// after construction.
 	plans map[protoreflect.FullName]*scan.Plan
+	// recovered converts a panic to an error.
+	recovered func(any) error
 }
 
-func newRequestCodec() requestCodec {
-	c := requestCodec{encoding.GetCodecV2("proto"), map[protoreflect.FullName]*scan.Plan{}}
+func newRequestCodec(recovered func(any) error) requestCodec {
+	c := requestCodec{
+		CodecV2:   encoding.GetCodecV2("proto"),
+		plans:     map[protoreflect.FullName]*scan.Plan{},
+		recovered: recovered,
+	}
 	for _, service := range services() {
 		for i := range service.Methods().Len() {
 			scan.NewPlan(service.Methods().Get(i).Input(), c.plans)
@@ -53,8 +59,13 @@ func (c requestCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)
 	}
-	f.err = c.decode(data, f.msg, f.reserve)
+	defer func() {
+		if p := recover(); p != nil { // a unary request is decoded outside the recovery interceptor
+			f.err = c.recovered(p)
+		}
+	}()
 	f.size = data.Len()
+	f.err = c.decode(data, f.msg, f.reserve)
 	return nil
 }
 

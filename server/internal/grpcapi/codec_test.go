@@ -3,6 +3,7 @@ package grpcapi
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/dynamicpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -83,7 +85,7 @@ func FuzzE13ScanMatchesReference(f *testing.F) {
 		f.Add(uint8(i+1), data)
 		f.Add(uint8(i), protowire.AppendVarint(protowire.AppendTag(data, 99, protowire.VarintType), 1))
 	}
-	codec := newRequestCodec()
+	codec := newRequestCodec(api.FromPanic)
 	types := decodable()
 	f.Fuzz(func(t *testing.T, which uint8, data []byte) {
 		_ = requireSameResult(t, codec, data, types[int(which)%len(types)])
@@ -93,7 +95,7 @@ func FuzzE13ScanMatchesReference(f *testing.F) {
 // The test inserts unknown and mistyped fields into every nested message, and then corrupts and
 // truncates the requests at random.
 func TestE13UnknownFieldsAreDetectedAtAnyDepth(t *testing.T) {
-	codec := newRequestCodec()
+	codec := newRequestCodec(api.FromPanic)
 	suspect := map[string][]byte{
 		"unknown varint field":            protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1),
 		"unknown string field":            protowire.AppendString(protowire.AppendTag(nil, 1000, protowire.BytesType), "x"),
@@ -132,8 +134,66 @@ func TestE13UnknownFieldsAreDetectedAtAnyDepth(t *testing.T) {
 	}
 }
 
+// Naming an unknown field visits every known one, so each kind of field in the API must be handled.
+func TestE13UnknownFieldIsNamedInEveryRequestType(t *testing.T) {
+	codec := newRequestCodec(api.FromPanic)
+	for _, service := range services() {
+		for i := range service.Methods().Len() {
+			request := dynamicpb.NewMessage(service.Methods().Get(i).Input())
+			populate(request)
+			data, err := proto.Marshal(request)
+			require.NoError(t, err)
+			data = protowire.AppendVarint(protowire.AppendTag(data, 999, protowire.VarintType), 1)
+
+			err = codec.decode(mem.BufferSlice{mem.SliceBuffer(data)}, request.New().Interface(), nil)
+			require.ErrorContains(t, err, "999", request.Descriptor().Name())
+		}
+	}
+}
+
+// populate sets every nested message of m, and gives each list and map one entry.
+func populate(m protoreflect.Message) {
+	fields := m.Descriptor().Fields()
+	for i := range fields.Len() {
+		switch fd := fields.Get(i); {
+		case fd.IsMap():
+			entries := m.Mutable(fd).Map()
+			value := entries.NewValue()
+			if fd.MapValue().Message() != nil {
+				populate(value.Message())
+			}
+			entries.Set(fd.MapKey().Default().MapKey(), value)
+		case fd.IsList():
+			items := m.Mutable(fd).List()
+			item := items.NewElement()
+			if fd.Message() != nil {
+				populate(item.Message())
+			}
+			items.Append(item)
+		case fd.Message() != nil && !wellKnown(fd.Message()):
+			populate(m.Mutable(fd).Message())
+		}
+	}
+}
+
+func TestPanicWhileDecodingFailsOnlyTheRequest(t *testing.T) {
+	message := &queueboxv1.EnqueueRequest{Attributes: map[string]string{"a": "1", "b": "2"}}
+	data, err := proto.Marshal(&queueboxv1.BatchEnqueueRequest{
+		Requests: slices.Repeat([]*queueboxv1.EnqueueRequest{message}, api.MaxBatchItems), // above freeItems
+	})
+	require.NoError(t, err)
+	target := decodeTarget{
+		msg:     &queueboxv1.BatchEnqueueRequest{},
+		reserve: func(int) error { panic("a defect") },
+	}
+
+	require.NoError(t, newRequestCodec(api.FromPanic).Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, &target))
+	var recovered *api.PanicError
+	require.ErrorAs(t, target.err, &recovered)
+}
+
 func TestScanDoesNotAllocate(t *testing.T) {
-	plans := newRequestCodec().plans
+	plans := newRequestCodec(api.FromPanic).plans
 	for _, msg := range decodable() {
 		data, err := proto.Marshal(msg)
 		require.NoError(t, err)

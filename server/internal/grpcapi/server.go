@@ -95,7 +95,7 @@ func New(r *replica.Replica, cfg Config) (*Server, error) {
 		params.MaxConnectionAge = age * 8 / 10
 		params.MaxConnectionAgeGrace = age*2/10 + cfg.MaxWait + 5*time.Second
 	}
-	codec := newRequestCodec()
+	codec := newRequestCodec(r.Metrics.Recovered)
 	chain := interceptors(callLog{cfg.Logger, now}, calls, mapper, r.Metrics.Recovered)
 	common := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(codec),
