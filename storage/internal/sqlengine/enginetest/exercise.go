@@ -1,6 +1,7 @@
 package enginetest
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -276,7 +277,12 @@ func (x *exercise) begin(ctx context.Context, q storage.Queue, name string, c st
 		args[1] = wireid.Token(c.Token)
 	}
 	x.record("client/" + name)
-	x.do(tx.ExecContext(ctx, s.SQL, args...))
+	if name == storage.TransactionOutcome {
+		// A settlement that matches no claim is no error, but it leaves no outcome.
+		x.check(requireRow(ctx, tx, s.SQL, args))
+	} else {
+		x.do(tx.ExecContext(ctx, s.SQL, args...))
+	}
 	return func(commit bool) {
 		finish := tx.Rollback
 		if commit {
@@ -286,4 +292,17 @@ func (x *exercise) begin(ctx context.Context, q storage.Queue, name string, c st
 			x.check(err)
 		}
 	}
+}
+
+// requireRow fails unless the query returns a row.
+func requireRow(ctx context.Context, tx *sql.Tx, query string, args []any) error {
+	rows, err := tx.QueryContext(ctx, query, args...)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = rows.Close() }()
+	if rows.Next() {
+		return nil
+	}
+	return cmp.Or(rows.Err(), sql.ErrNoRows)
 }
