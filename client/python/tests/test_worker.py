@@ -257,7 +257,8 @@ def test_handler_that_returns_a_future_does_not_complete():
     async def gathered(job):
         return asyncio.gather(asyncio.sleep(0))
 
-    for handler in (task, gathered, lambda job: Future(), lambda job: [Future()]):
+    results = (Future(), [Future()], {Future()}, {"a": Future()}.values())
+    for handler in (task, gathered, *(lambda job, result=result: result for result in results)):
         run = run_handler(offline, handler, 1)
         assert run.outcome == "retry"
         assert "wait for its result" in run.error

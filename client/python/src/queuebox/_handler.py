@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import math
+from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import (
@@ -172,9 +173,13 @@ def _prepare(job: Job[Any]) -> None:
         raise Reject("decode_error", error) from None
 
 
+# Iterating over another kind of collection, such as an ORM's query, could run a statement.
+_CONTAINERS = (list, tuple, set, frozenset, deque, type({0: 0}.values()))
+
+
 def refuse_unrun_work(result: object) -> None:
     """Raises an error if a handler returned unfinished work, which is no result to drop."""
-    values = result if isinstance(result, list | tuple) else [result]
+    values = result if isinstance(result, _CONTAINERS) else [result]
     if coroutines := [value for value in values if isinstance(value, CoroutineType)]:
         for coroutine in coroutines:
             coroutine.close()
