@@ -10,6 +10,7 @@ import java.util.Map;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Flow;
 import java.util.concurrent.Future;
+import java.util.function.Predicate;
 import java.util.stream.BaseStream;
 import org.slf4j.MDC;
 
@@ -70,8 +71,7 @@ record Route<T, R>(
 
   /** A result that cannot be encoded must not repeat the work, unless it is the work itself. */
   private Settlement completion(Job<T> job, R result) {
-    // Jackson would write a lambda, whose class is hidden, or a publisher as an ordinary object.
-    if (result != null && (result.getClass().isHidden() || PUBLISHERS.get(result.getClass()))) {
+    if (result instanceof Collection<?> items ? any(items, Route::hasNotRun) : hasNotRun(result)) {
       throw unfinished(result, null);
     }
     try {
@@ -83,6 +83,11 @@ record Route<T, R>(
       }
       return Settlement.Complete.withoutResult(e, job.followUps);
     }
+  }
+
+  /** Jackson would write a lambda, whose class is hidden, or a publisher as an ordinary object. */
+  private static boolean hasNotRun(Object value) {
+    return value != null && (value.getClass().isHidden() || PUBLISHERS.get(value.getClass()));
   }
 
   private static IllegalStateException unfinished(Object result, Throwable cause) {
@@ -113,7 +118,7 @@ record Route<T, R>(
     if (result instanceof Future<?> future) {
       return await(Uninterruptibles.getUninterruptibly(future));
     }
-    if (result instanceof Collection<?> items && hasFuture(items)) {
+    if (result instanceof Collection<?> items && any(items, Route::isFuture)) {
       return awaitAll(items);
     }
     return result;
@@ -138,9 +143,13 @@ record Route<T, R>(
     return values;
   }
 
-  private static boolean hasFuture(Collection<?> items) {
+  private static boolean isFuture(Object value) {
+    return value instanceof Future || value instanceof CompletionStage;
+  }
+
+  private static boolean any(Collection<?> items, Predicate<Object> test) {
     try {
-      return items.stream().anyMatch(i -> i instanceof Future || i instanceof CompletionStage);
+      return items.stream().anyMatch(test);
     } catch (RuntimeException unreadable) {
       // A lazy JPA collection, for example. Encoding fails too, and drops the result.
       return false;

@@ -59,6 +59,7 @@ class QueueBoxTesterTest {
     for (Object work :
         List.of(
             new SubmissionPublisher<String>(),
+            List.of(new SubmissionPublisher<String>()),
             (Runnable) () -> {},
             (Callable<String>) () -> "later",
             Stream.of("not a number").map(Integer::valueOf),
