@@ -169,10 +169,12 @@ func storeHeld(ctx context.Context, held *unacked, s *relay.Source, w *watcher) 
 		return nil
 	}
 	events := make([]relay.Event, len(batch))
+	stored := storedBatch{messages: make([]*jetstream.MsgMetadata, len(batch))}
 	for i, m := range batch {
-		if events[i], err = eventOf(m); err != nil {
+		if stored.messages[i], err = m.Metadata(); err != nil {
 			return err
 		}
+		events[i] = eventOf(m, stored.messages[i])
 	}
 	if err := s.Store(ctx, events); err != nil {
 		return err
@@ -186,11 +188,8 @@ func storeHeld(ctx context.Context, held *unacked, s *relay.Source, w *watcher) 
 	}
 	// NATS exceeds the limit only after it has removed a pending message, and may have passed over
 	// others by then. Later arrivals therefore do not show that the consumer has kept up.
-	stored := storedBatch{full: len(arrived) >= held.maxPending}
+	stored.full = len(arrived) >= held.maxPending
 	if stored.newest, err = arrived[min(len(arrived), held.maxPending)-1].Metadata(); err != nil {
-		return err
-	}
-	if stored.first, err = batch[0].Metadata(); err != nil {
 		return err
 	}
 	// The check's round trip overlaps that of the acknowledgement and the next delivery.
@@ -288,11 +287,7 @@ func (u *unacked) release(subscription jetstream.ConsumeContext) {
 	}
 }
 
-func eventOf(m jetstream.Msg) (relay.Event, error) {
-	metadata, err := m.Metadata()
-	if err != nil {
-		return relay.Event{}, err
-	}
+func eventOf(m jetstream.Msg, metadata *jetstream.MsgMetadata) relay.Event {
 	headers := make(map[string]string, len(m.Headers()))
 	// Two header names may differ only in case. Sort them, so that a redelivery has the same result.
 	for _, name := range slices.Sorted(maps.Keys(m.Headers())) {
@@ -316,5 +311,5 @@ func eventOf(m jetstream.Msg) (relay.Event, error) {
 		// Sequence numbers restart when a stream is recreated. Include the timestamp in the id, so that
 		// a new message is not discarded as a duplicate of an old one (IN5).
 		BrokerID: fmt.Sprintf("%s/%d/%d", metadata.Stream, metadata.Sequence.Stream, metadata.Timestamp.UnixNano()),
-	}, nil
+	}
 }

@@ -23,7 +23,7 @@ type watcher struct {
 	stream, consumer string
 	// checksBatches is set while the stream's limits could remove messages without a trace.
 	checksBatches atomic.Bool
-	// previous is the sequence number at which the last batch ended. Only checkBatch uses it.
+	// previous is the sequence number at which the last batch ended. Only firstJump uses it.
 	previous uint64
 }
 
@@ -143,21 +143,32 @@ func (w *watcher) suspect(ctx context.Context) {
 
 // storedBatch describes the messages of one database transaction.
 type storedBatch struct {
+	messages []*jetstream.MsgMetadata
 	// newest is the last message that had arrived, within the consumer's limit, when the batch was
 	// acknowledged.
-	first, newest *jetstream.MsgMetadata
+	newest *jetstream.MsgMetadata
 	// full is set if that limit was reached.
 	full bool
 }
 
-// checkBatch suspects a loss if the stream's start has passed the consumer just before a batch
-// arrived or while it was stored. A burst can do that, and the source can catch up again, between
-// two periodic readings.
+// firstJump returns the sequence number of the first message that follows a gap in the sequence and
+// has a backlog behind it, or zero if there is none.
+func (w *watcher) firstJump(messages []*jetstream.MsgMetadata) (sequence uint64) {
+	for _, m := range messages {
+		if sequence == 0 && w.previous > 0 && m.Sequence.Stream > w.previous+1 && m.NumPending > 0 {
+			sequence = m.Sequence.Stream
+		}
+		w.previous = m.Sequence.Stream
+	}
+	return sequence
+}
+
+// checkBatch suspects a loss if the stream's start has passed the consumer while a batch arrived or
+// was stored. A burst can do that, and the source can catch up again, between two periodic readings.
 func (w *watcher) checkBatch(ctx context.Context, b storedBatch) {
-	jumped := w.previous > 0 && b.first.Sequence.Stream > w.previous+1 && b.first.NumPending > 0
+	jump := w.firstJump(b.messages)
 	behind := b.full || b.newest.NumPending > 0
-	w.previous = b.newest.Sequence.Stream
-	if !w.checksBatches.Load() || !jumped && !behind {
+	if !w.checksBatches.Load() || jump == 0 && !behind {
 		return
 	}
 	stream, err := w.streamInfo(ctx)
@@ -166,7 +177,7 @@ func (w *watcher) checkBatch(ctx context.Context, b storedBatch) {
 		w.checksBatches.Store(false)
 		return
 	}
-	jumpedToStart := jumped && stream.State.FirstSeq >= b.first.Sequence.Stream
+	jumpedToStart := jump > 0 && stream.State.FirstSeq >= jump
 	passed := behind && stream.State.FirstSeq > b.newest.Sequence.Stream+1
 	if !jumpedToStart && !passed {
 		return
