@@ -96,6 +96,33 @@ func TestM10DisabledStage(t *testing.T) {
 	})
 }
 
+func TestM10TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
+	const config = `schedules:
+  s: {every: 40m, catch-up: 1m, queue-settings: {completed-retention: 31m}}
+  skipping: {every: 40m, catch-up: 1m, overlap: skip}
+  frequent: {every: 1m}`
+	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
+		runFor := func(d time.Duration) string {
+			next := startReplica(t, r.store, config)
+			advance(d)
+			next.Stop()
+			return r.findingOf("s", api.CauseScheduleMissed).Description + r.findingOf("skipping", api.CauseScheduleMissed).Description
+		}
+		advance(38 * time.Minute)
+		require.Empty(t, runFor(3*time.Minute), "the schedules are new")
+		purged, err := r.admin.Purge(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "s", Filter: api.Filter{States: []storage.State{storage.StatePending}}, All: true})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, purged.Count)
+		advance(31 * time.Minute)
+		require.Empty(t, runFor(time.Minute), "the tick at minute 40 was enqueued, although its message is gone")
+
+		advance(39 * time.Minute)
+		reported := runFor(time.Minute)
+		require.Contains(t, reported, `"s" missed its run at 2000-01-01T01:20:00Z`)
+		require.Contains(t, reported, `"skipping" missed its run at 2000-01-01T01:20:00Z`)
+	})
+}
+
 func TestM10TickWhileNoReplicaRan(t *testing.T) {
 	const config = `schedules: {s: {every: 10m, catch-up: 1m}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {

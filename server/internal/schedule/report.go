@@ -86,24 +86,37 @@ func (s *Scheduler) checkDropped(ctx context.Context, d *Definition, tick time.T
 		}
 	}
 	q, found, _ := s.catalog.Find(ctx, d.Queue) // a failure leaves the tick unchecked
+	if !found {
+		return
+	}
+	_, err := s.db.FindByKey(ctx, q.ID, d.Message(tick).IdempotencyKey)
+	if !errors.Is(err, storage.ErrMessageNotFound) || beforeStart && !s.absenceProvesMiss(ctx, d, &q, tick) {
+		return
+	}
+	f := scheduleFault(d)
+	f.Subject += " missed"
+	f.Lasts = missedFor
+	f.Description = fmt.Sprintf("Schedule %q missed its run at %s, and perhaps earlier ones. Run it now if necessary. To make up for such runs, raise catch-up or set missed to all.",
+		d.Name, tick.UTC().Format(time.RFC3339))
+	s.faults.Raise(f)
+}
+
+// absenceProvesMiss reports whether a tick before this replica's start was missed, given that q does
+// not have its message. If not, another replica was running, and has reported any miss.
+func (s *Scheduler) absenceProvesMiss(ctx context.Context, d *Definition, q *storage.Queue, tick time.Time) bool {
+	if tick.Before(q.CreateTime) {
+		return false
+	}
+	if s.downtime.covers(ctx, tick, tick.Add(d.CatchUp)) {
+		return true
+	}
 	now, err := s.db.Clock.Read(ctx)
-	age := now.Sub(tick) + time.Minute // leaves time for the lookup
+	age := now.Sub(tick)
 	forgotten := age >= q.CompletedRetention || q.DeadRetention != 0 && age >= q.DeadRetention
-	if !found || err != nil || beforeStart && (forgotten || d.Overlap == "skip" || tick.Before(q.CreateTime)) {
-		return // the absence of the message would prove nothing
+	if err != nil || forgotten || d.Overlap == "skip" {
+		return false
 	}
-	if _, err := s.db.FindByKey(ctx, q.ID, d.Message(tick).IdempotencyKey); errors.Is(err, storage.ErrMessageNotFound) {
-		// A purge may have deleted the message. If not, the replica that ran it has reported the tick.
-		if beforeStart && s.db.LastRepair(ctx, q.ID, store.RepairPurge).After(tick) {
-			return
-		}
-		f := scheduleFault(d)
-		f.Subject += " missed"
-		f.Lasts = missedFor
-		f.Description = fmt.Sprintf("Schedule %q missed its run at %s, and perhaps earlier ones. Run it now if necessary. To make up for such runs, raise catch-up or set missed to all.",
-			d.Name, tick.UTC().Format(time.RFC3339))
-		s.faults.Raise(f)
-	}
+	return !s.db.LastRepair(ctx, q.ID, store.RepairPurge).After(tick)
 }
 
 // scheduleError returns the text of a schedule's failure that its queue's observers may see.

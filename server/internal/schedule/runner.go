@@ -221,6 +221,9 @@ func (r *runner) enqueue(ctx context.Context, a attempt, d *Definition) {
 	defer cancel()
 	status, err := r.scheduler.enqueueTick(call, d, a.tick)
 	r.finish(ctx, a, status, err)
+	if err == nil {
+		r.scheduler.downtime.handled(ctx, a.tick)
+	}
 }
 
 // finish ends an attempt. If status is empty and err is nil, the attempt was abandoned because the

@@ -46,9 +46,10 @@ type Scheduler struct {
 	broker  *broker.Broker
 	faults  *fault.Table
 
-	runner *runner
-	file   atomic.Pointer[File] // never nil
-	zones  zoneCache
+	runner   *runner
+	downtime downtime
+	file     atomic.Pointer[File] // never nil
+	zones    zoneCache
 	// caller enqueues the ticks of stored schedules. The file's schedules have another principal, so
 	// that stored ones cannot use up their share of the broker.
 	caller        access.Caller
@@ -74,6 +75,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *
 		catalog:          cat,
 		broker:           b,
 		faults:           faults,
+		downtime:         downtime{db: db},
 		caller:           access.Caller{Principal: auth.Unrestricted("(schedules)")},
 		filePrincipal:    auth.Unrestricted("(relay)"),
 		storedFailureLog: rate.Sometimes{Interval: failureLogInterval},
