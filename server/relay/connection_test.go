@@ -14,6 +14,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // findingOf returns the queue's finding with the given cause, or the zero value.
@@ -120,6 +121,75 @@ func TestM10TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
 		reported := runFor(time.Minute)
 		require.Contains(t, reported, `"s" missed its run at 2000-01-01T01:20:00Z`)
 		require.Contains(t, reported, `"skipping" missed its run at 2000-01-01T01:20:00Z`)
+	})
+}
+
+// The last tick that such a schedule drops is still within catch-up, so an earlier one is reported.
+func TestM10OutageOfAFrequentSkippingScheduleIsReported(t *testing.T) {
+	const config = `schedules: {s: {every: 5m, overlap: skip}}`
+	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
+		missed := func() string { return r.findingOf("s", api.CauseScheduleMissed).Description }
+		first := startReplica(t, r.store, config)
+		advance(6 * time.Minute)
+		first.Stop()
+		advance(11 * time.Minute)
+		second := startReplica(t, r.store, config)
+		advance(time.Minute)
+		second.Stop()
+		require.Empty(t, missed(), "no tick was older than catch-up")
+
+		advance(24 * time.Minute)
+		third := startReplica(t, r.store, config)
+		advance(time.Minute)
+		require.Contains(t, missed(), "missed its run at 2000-01-01T00:30:00Z")
+
+		advance(20 * time.Minute)
+		third.reload(`schedules: {s: {every: 5m, overlap: skip, payload: changed}}`)
+		advance(time.Minute)
+		require.Empty(t, missed(), "a reload does not report the outage again")
+	})
+}
+
+func TestM10FailedRecordOfATickCausesNoFalseMiss(t *testing.T) {
+	const config = `schedules: {s: {every: 40m, catch-up: 1m}}`
+	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
+		advance(39 * time.Minute)
+		first := startReplica(t, r.store, config)
+		advance(50 * time.Second)
+		first.store.Inject(faults.PutRecord, faults.Fault{Refuse: true})
+		advance(30 * time.Second)
+		first.store.Clear()
+		advance(30 * time.Second)
+		first.Stop()
+		purged, err := r.admin.Purge(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "s", Filter: api.Filter{States: []storage.State{storage.StatePending}}, All: true})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, purged.Count)
+
+		advance(5 * time.Minute)
+		startReplica(t, r.store, config)
+		advance(time.Minute)
+		require.Empty(t, r.findingOf("s", api.CauseScheduleMissed).Description)
+	})
+}
+
+func TestM10UnrecordedTickWhoseMessageRemainsIsNotReported(t *testing.T) {
+	const config = `schedules: {s: {every: 5m, overlap: skip}}`
+	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
+		advance(time.Minute)
+		first := startReplica(t, r.store, config)
+		advance(time.Minute)
+		purged, err := r.admin.Purge(t.Context(), access.Caller{}, admin.BulkRequest{Queue: "s", Filter: api.Filter{States: []storage.State{storage.StatePending}}, All: true})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, purged.Count)
+		first.store.Inject(faults.PutRecord, faults.Fault{Refuse: true})
+		advance(4 * time.Minute)
+		first.Stop()
+		require.Equal(t, "2000-01-01T00:05:00Z", r.only("s").Attributes["scheduled-time"])
+
+		advance(11 * time.Minute)
+		startReplica(t, r.store, config)
+		advance(time.Minute)
+		require.Empty(t, r.findingOf("s", api.CauseScheduleMissed).Description)
 	})
 }
 

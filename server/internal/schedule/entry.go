@@ -146,9 +146,6 @@ func (r *runner) addGap(e *entry, g gap) {
 
 func (r *runner) checkGaps(ctx context.Context, gaps []gap) {
 	for i := 0; i < len(gaps) && ctx.Err() == nil; i++ {
-		g := &gaps[i]
-		if tick := g.lastTick(); !tick.IsZero() {
-			r.scheduler.checkDropped(ctx, &g.def, tick, g.beforeStart)
-		}
+		r.scheduler.checkGap(ctx, gaps[i])
 	}
 }

@@ -74,24 +74,39 @@ func (s *Scheduler) trackAttempt(d *Definition, err error) {
 	s.faults.Raise(f)
 }
 
-// checkDropped raises a fault if no replica has enqueued a tick that this replica has dropped.
-func (s *Scheduler) checkDropped(ctx context.Context, d *Definition, tick time.Time, beforeStart bool) {
+// checkGap raises a fault if it can prove that no replica has enqueued some tick of g.
+func (s *Scheduler) checkGap(ctx context.Context, g gap) {
+	d := &g.def
+	tick := g.lastTick()
+	if tick.IsZero() {
+		return
+	}
 	ctx, cancel := s.db.Statement(ctx)
 	defer cancel()
-	if beforeStart && d.readOnly {
+	if g.beforeStart && d.readOnly {
 		// Nothing else records since when a file has had the schedule.
 		mark, err := s.db.SwapMark(ctx, "schedule "+d.Name, d.Queue+" "+d.timing)
 		if err != nil || string(mark.Body) != d.Queue+" "+d.timing || tick.Before(mark.WriteTime) {
 			return
 		}
+		g.after = later(g.after, mark.WriteTime)
 	}
 	q, found, _ := s.catalog.Find(ctx, d.Queue) // a failure leaves the tick unchecked
 	if !found {
 		return
 	}
-	_, err := s.db.FindByKey(ctx, q.ID, d.Message(tick).IdempotencyKey)
-	if !errors.Is(err, storage.ErrMessageNotFound) || beforeStart && !s.absenceProvesMiss(ctx, d, &q, tick) {
+	absent := func(t time.Time) bool {
+		_, err := s.db.FindByKey(ctx, q.ID, d.Message(t).IdempotencyKey)
+		return errors.Is(err, storage.ErrMessageNotFound)
+	}
+	if !absent(tick) {
 		return
+	}
+	if g.beforeStart && !s.absenceProvesMiss(ctx, d, &q, tick) {
+		g.after = later(g.after, q.CreateTime)
+		if tick = s.lostInDowntime(ctx, g, tick); tick.IsZero() || !absent(tick) {
+			return
+		}
 	}
 	f := scheduleFault(d)
 	f.Subject += " missed"
@@ -102,13 +117,10 @@ func (s *Scheduler) checkDropped(ctx context.Context, d *Definition, tick time.T
 }
 
 // absenceProvesMiss reports whether a tick before this replica's start was missed, given that q does
-// not have its message. If not, another replica was running, and has reported any miss.
+// not have its message.
 func (s *Scheduler) absenceProvesMiss(ctx context.Context, d *Definition, q *storage.Queue, tick time.Time) bool {
 	if tick.Before(q.CreateTime) {
 		return false
-	}
-	if s.downtime.covers(ctx, tick, tick.Add(d.CatchUp)) {
-		return true
 	}
 	now, err := s.db.Clock.Read(ctx)
 	age := now.Sub(tick)
@@ -117,6 +129,20 @@ func (s *Scheduler) absenceProvesMiss(ctx context.Context, d *Definition, q *sto
 		return false
 	}
 	return !s.db.LastRepair(ctx, q.ID, store.RepairPurge).After(tick)
+}
+
+// lostInDowntime returns the last tick of g that became older than CatchUp while no replica ran, or
+// the zero time. last is the last tick of g.
+func (s *Scheduler) lostInDowntime(ctx context.Context, g gap, last time.Time) time.Time {
+	from, until := s.downtime.period(ctx)
+	if last.After(until) {
+		return time.Time{} // the schedule has run since the downtime, and was reloaded
+	}
+	g.after = later(g.after, from)
+	if expired := until.Add(-g.def.CatchUp); expired.Before(g.until) {
+		g.until = expired
+	}
+	return g.lastTick()
 }
 
 // scheduleError returns the text of a schedule's failure that its queue's observers may see.

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"sync/atomic"
 	"time"
@@ -64,7 +65,8 @@ type Scheduler struct {
 }
 
 // New returns a Scheduler, and adds to b the job that reads the schedules that other
-// replicas have changed and reviews their owners. The caller must call [Scheduler.Run].
+// replicas have changed, reviews their owners and records the latest tick. The caller must call
+// [Scheduler.Run].
 func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *broker.Broker, m *telemetry.Metrics, faults *fault.Table) *Scheduler {
 	s := &Scheduler{
 		cfg:              cfg,
@@ -91,7 +93,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *
 	b.Jobs.Add("schedules", syncInterval, func(ctx context.Context) (bool, error) {
 		err := s.sync(ctx)
 		s.reviewOwners(ctx)
-		return false, err
+		return false, errors.Join(err, s.downtime.flush(ctx))
 	})
 	return s
 }
