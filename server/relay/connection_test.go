@@ -158,6 +158,7 @@ func TestM10FailedRecordOfATickCausesNoFalseMiss(t *testing.T) {
 		advance(50 * time.Second)
 		first.store.Inject(faults.PutRecord, faults.Fault{Refuse: true})
 		advance(30 * time.Second)
+		require.Contains(t, first.logged(), `job=schedules error="recording the latest tick: `)
 		first.store.Clear()
 		advance(30 * time.Second)
 		first.Stop()
