@@ -15,6 +15,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // findingOf returns the queue's finding with the given cause, or the zero value.
@@ -98,6 +99,7 @@ func TestM10DisabledStage(t *testing.T) {
 }
 
 func TestM10TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
+	need.Slow(t, "simulates at least an hour")
 	const config = `schedules:
   s: {every: 40m, catch-up: 1m, queue-settings: {completed-retention: 31m}}
   skipping: {every: 40m, catch-up: 1m, overlap: skip}
@@ -126,6 +128,7 @@ func TestM10TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
 
 // The last tick that such a schedule drops is still within catch-up, so an earlier one is reported.
 func TestM10OutageOfAFrequentSkippingScheduleIsReported(t *testing.T) {
+	need.Slow(t, "simulates at least an hour")
 	const config = `schedules: {s: {every: 5m, overlap: skip}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		missed := func() string { return r.findingOf("s", api.CauseScheduleMissed).Description }

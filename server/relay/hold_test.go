@@ -16,6 +16,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 const (
@@ -182,6 +183,7 @@ func TestOB6FailureToConnectHoldsTheDestination(t *testing.T) {
 }
 
 func TestOB6OutageOfAnHourLosesNothingAndKeepsTheOrder(t *testing.T) {
+	need.Slow(t, "simulates at least an hour")
 	for name, fail := range map[string]func(context.Context, *Delivery) error{
 		"refused":          refuseConnection,
 		"503":              failWith(&SendError{Err: errors.New("HTTP 503")}),
