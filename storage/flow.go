@@ -45,7 +45,7 @@ type CopyKind int
 
 // CopyKind values.
 const (
-	// CopyReplayed is a new message that an operator asks for. The copy of a version is a new version.
+	// CopyReplayed is a new message that an operator asks for.
 	CopyReplayed CopyKind = iota + 1
 	// CopyImported stands for the original, so it keeps its idempotency key and its times.
 	CopyImported
@@ -64,6 +64,7 @@ func (m *Message) Copy(kind CopyKind) (c NewMessage, ok bool) {
 		Metadata:    m.Metadata,
 		OrderingKey: m.OrderingKey,
 		Priority:    m.Priority,
+		Copied:      true,
 	}
 	switch kind {
 	case CopyReplayed:
@@ -80,6 +81,9 @@ func (m *Message) Copy(kind CopyKind) (c NewMessage, ok bool) {
 	}
 	return c, kind == CopyRouted || m.Flow.AfterBatch == ""
 }
+
+// Replaces reports whether inserting m replaces the older messages of its ordering key.
+func (m *NewMessage) Replaces() bool { return m.ReplacePending && !m.Copied }
 
 // Flow returns the flow state with which m is inserted.
 func (m *NewMessage) Flow() Flow {

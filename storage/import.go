@@ -8,7 +8,7 @@ import (
 // ImportParams is the input to [Operator.Import].
 type ImportParams struct {
 	// Messages belong to one queue and have idempotency keys. None has Batch or AfterBatch.
-	// ReplacePending is stored, but replaces nothing.
+	// Each is treated as [NewMessage.Copied].
 	Messages []Imported
 	// DryRun changes nothing. The items that would be inserted report [EnqueueInserted], with an
 	// unspecified Ref.

@@ -71,11 +71,14 @@ type NewMessage struct {
 	// long after the first replaced message this one becomes ready.
 	ReplacePending bool
 	MaxDelay       time.Duration
-	Priority       int32
-	Delay          time.Duration
-	AvailableTime  time.Time
-	MaxAttempts    int32 // 0 follows the queue's setting
-	ExpireTime     time.Time
+	// Copied marks a copy of an earlier message. Its content may be older than that of the messages
+	// that ReplacePending would cancel, so the option is stored but replaces nothing.
+	Copied        bool
+	Priority      int32
+	Delay         time.Duration
+	AvailableTime time.Time
+	MaxAttempts   int32 // 0 follows the queue's setting
+	ExpireTime    time.Time
 	// WireBytes is an upper bound on the message's encoded size in a claim response, including the
 	// payload.
 	WireBytes int64

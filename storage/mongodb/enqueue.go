@@ -158,7 +158,7 @@ func (t *tx) insert(n *storage.NewMessage) *message {
 		MaxAttempts: n.MaxAttempts, ExpireTime: n.ExpireTime.Truncate(tick),
 		OrderingKey: n.OrderingKey, GroupKey: n.GroupKey, InGroup: n.InGroup(),
 	}
-	if n.ReplacePending && m.ordered() {
+	if n.Replaces() && m.ordered() {
 		m.Superseding = true
 		m.RefusedBefore = math.MaxInt64
 	}

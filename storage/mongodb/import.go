@@ -10,9 +10,6 @@ import (
 // Import implements storage.Operator.
 func (s *Store) Import(ctx context.Context, p storage.ImportParams) (res storage.EnqueueResult, err error) {
 	messages := core.ToInsert(p.Messages)
-	for i := range messages {
-		messages[i].ReplacePending = false // an import replaces nothing; restore sets the option
-	}
 	err = s.transact(ctx, "import", queuesOf(messages), func(t *tx) error {
 		plan, refused, err := t.enqueue(messages)
 		res = storage.EnqueueResult{Items: plan.Items, Now: t.now}
@@ -37,7 +34,6 @@ func (s *Store) Import(ctx context.Context, p storage.ImportParams) (res storage
 
 // restore gives a new message the past and the state of an imported one.
 func (m *message) restore(q *queue, from *storage.Imported) {
-	m.Flow.ReplacePending = from.ReplacePending
 	m.Attempt = from.Attempt
 	m.MaxAttempts = from.Limit()
 	m.LimitBase = from.LimitBase

@@ -262,7 +262,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	}
 	for i := range p.Messages {
 		// A replacement needs its position before the insert has returned, as an idempotency key does.
-		if m := &p.Messages[i]; m.IdempotencyKey != "" || m.ReplacePending {
+		if m := &p.Messages[i]; m.IdempotencyKey != "" || m.Replaces() {
 			return s.enqueueKeyed(ctx, p)
 		}
 	}

@@ -15,9 +15,6 @@ import (
 func (s *Store) Import(ctx context.Context, p storage.ImportParams) (storage.EnqueueResult, error) {
 	var plan keyedPlan
 	messages := core.ToInsert(p.Messages)
-	for i := range messages {
-		messages[i].ReplacePending = false // an import replaces nothing; restoreSteps writes the option
-	}
 	ordering := orderingKeys(messages)
 	err := retryKeyed(ctx, "import", len(ordering) > 0, 0, func(wait storage.LockWait) (again bool, err error) {
 		var now time.Time
@@ -56,7 +53,7 @@ func (s *Store) restoreSteps(imported []storage.Imported, plan *keyedPlan) (step
 	for _, i := range plan.New {
 		m := &imported[i]
 		position := plan.Items[i].Ref.Position
-		if core.HasPast(m) || m.ReplacePending {
+		if core.HasPast(m) {
 			past.add(position, m)
 		}
 		if m.State != storage.StatePending {
@@ -83,7 +80,6 @@ type importPastArgs struct {
 	LastErrors  []string
 	ReasonCodes []string
 	Histories   []string
-	Flows       []string
 	Progress    []string
 	Checkpoints [][]byte
 }
@@ -98,7 +94,6 @@ func (a *importPastArgs) add(position int64, m *storage.Imported) {
 	a.LastErrors = append(a.LastErrors, m.LastError)
 	a.ReasonCodes = append(a.ReasonCodes, m.ReasonCode)
 	a.Histories = append(a.Histories, column.EncodeAttempts(m.FailedAttempts))
-	a.Flows = append(a.Flows, m.Flow().Encode())
 	a.Progress = append(a.Progress, m.Progress)
 	a.Checkpoints = append(a.Checkpoints, m.Checkpoint)
 }

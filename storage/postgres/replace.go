@@ -82,7 +82,7 @@ func (t *transaction) replaceOlder(messages []storage.NewMessage, positions, seq
 	for i := len(messages) - 1; i >= 0; i-- {
 		m := &messages[i]
 		key := core.Key{QueueID: m.QueueID, Name: m.OrderingKey}
-		if !m.ReplacePending || seen[key] || t.inheritsCancellation(m) {
+		if !m.Replaces() || seen[key] || t.inheritsCancellation(m) {
 			continue
 		}
 		seen[key] = true

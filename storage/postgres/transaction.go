@@ -39,7 +39,7 @@ func isCounted(ref storage.Ref) bool { return int16(ref.Position&3) == offsetCou
 // changesCounts reports whether inserting the messages can change a group or a batch.
 func changesCounts(messages []storage.NewMessage) bool {
 	for i := range messages {
-		if m := &messages[i]; m.ReplacePending || positionOffset(m) == offsetCounted {
+		if m := &messages[i]; m.Replaces() || positionOffset(m) == offsetCounted {
 			return true
 		}
 	}
@@ -150,7 +150,7 @@ func (t *transaction) finishInsert(messages []storage.NewMessage) []step {
 	}
 	// A replacement changes other messages, and a delay makes it necessary to read deferred members.
 	if len(t.cancelled) > 0 || slices.ContainsFunc(messages, func(m storage.NewMessage) bool {
-		return m.ReplacePending || m.Delay > 0 || !m.AvailableTime.IsZero()
+		return m.Replaces() || m.Delay > 0 || !m.AvailableTime.IsZero()
 	}) {
 		return []step{t.finish()}
 	}

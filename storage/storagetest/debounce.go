@@ -21,6 +21,8 @@ func debounceTests() []testCase {
 		{name: "DB1_G1_replaced_member_frees_its_slot", clocks: settable, run: debounceSlots},
 		{name: "DB1_uncommitted_claim_is_kept", clocks: settable, run: debounceRacingClaim, needs: capRowLocks},
 		{name: "DB1_S10_follow_up_replaces", clocks: settable, run: debounceFollowUp},
+		{name: "DB1_copy_replaces_nothing", clocks: settable, run: debounceCopy},
+		{name: "DB1_copy_does_not_hide_a_version_of_its_request", clocks: settable, run: debounceCopyAfterVersion},
 		{name: "DB2_max_delay_caps_the_postponement", clocks: settable, run: debounceMaxDelay},
 		{name: "DB2_ready_replacement_keeps_its_place", clocks: settable, run: debouncePlace},
 		{name: "DB2_G2_member_keeps_its_place", clocks: settable, run: debounceMemberPlace},
@@ -61,6 +63,34 @@ func debounceReplaces(t *testing.T, e *env) {
 	e.requireReplaced(t, refs[1], old[0], old[1], refs[0])
 	e.checkKeys(t)
 	require.Equal(t, []storage.Ref{other, refs[1], refs[2]}, e.drain(t))
+}
+
+func copied(m *storage.NewMessage) { m.Copied = true }
+
+func debounceCopy(t *testing.T, e *env) {
+	dead := e.enqueueOne(t, replacing(0))
+	e.reject(t, dead)
+	running := e.enqueueOne(t, replacing(0), copied)
+	require.Equal(t, storage.StateDead, e.get(t, dead).State)
+	c := e.claimExactly(t, running)[0]
+	pending := e.enqueueOne(t, replacing(0), copied)
+	last := e.enqueueOne(t, replacing(0), copied)
+	e.settle(t, retryAfter(c, 0))
+	e.checkKeys(t)
+	require.Equal(t, []storage.Ref{running, pending, last}, e.drain(t))
+
+	// A copy is still a version, so a newer one replaces even its dead letter.
+	deadCopy := e.enqueueOne(t, replacing(0), copied)
+	e.reject(t, deadCopy)
+	e.requireReplaced(t, e.enqueueOne(t, replacing(0)), dead, deadCopy)
+}
+
+func debounceCopyAfterVersion(t *testing.T, e *env) {
+	old := e.enqueueOne(t, replacing(0))
+	refs := e.enqueue(t, e.message(replacing(0)), e.message(replacing(0), copied))
+	e.requireReplaced(t, refs[0], old)
+	e.checkKeys(t)
+	require.Equal(t, refs, e.drain(t))
 }
 
 func debounceClaimed(t *testing.T, e *env) {

@@ -54,6 +54,19 @@ func TestOB12CopyKeepsContent(t *testing.T) {
 	require.Len(t, h.Snapshot(), 3, "a new replay makes a new copy")
 }
 
+func TestOB12CopyDoesNotCancelANewerVersion(t *testing.T) {
+	h := replicatest.New(t)
+	enqueue := func(payload string) {
+		version := storage.NewMessage{Queue: "q", Payload: []byte(payload), OrderingKey: "k", ReplacePending: true}
+		require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), access.Caller{}, version)))
+	}
+	enqueue("v1")
+	h.CompleteAll()
+	enqueue("v2")
+	h.RequireReplay(replicatest.ReplayAll(), 1, false)
+	require.Equal(t, []string{"v2", "v1"}, h.CompleteAll())
+}
+
 func TestOB12OldestFirstWithoutOwnCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)

@@ -114,14 +114,14 @@ func (cat *Catalog) withoutReplacements(ctx context.Context, ms []storage.NewMes
 	for i := range ms {
 		m := &ms[i]
 		key := [2]string{m.Queue, m.OrderingKey}
-		if m.ReplacePending && !pending[key] && m.QueueID != 0 {
+		if m.Replaces() && !pending[key] && m.QueueID != 0 {
 			found, err := cat.db.HasPending(call, m.QueueID, m.OrderingKey)
 			if err != nil {
 				return nil, err
 			}
 			pending[key] = found
 		}
-		if !m.ReplacePending || !pending[key] {
+		if !m.Replaces() || !pending[key] {
 			added = append(added, *m)
 		}
 		pending[key] = true

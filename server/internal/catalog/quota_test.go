@@ -224,6 +224,9 @@ func TestL3ReplacementsNeedNoRoom(t *testing.T) {
 	h.Add(1) // the replaced messages have left it room
 	require.NoError(t, send(version("a"), version("a")), "the queue is full")
 	_ = replicatest.RequireReason(t, send(version("a"), version("b")), api.ReasonQueueFull)
+	copied := version("a")
+	copied.Copied = true
+	_ = replicatest.RequireReason(t, send(copied), api.ReasonQueueFull)
 	require.Zero(t, h.Store.Calls(faults.ListMessages), "a listing would read the whole backlog")
 	require.NoError(t, h.Apply(completion(h, "q", version("a"), storage.NewMessage{Queue: "q"})))
 }

@@ -68,6 +68,11 @@ func testGroups(t *testing.T, b *replicatest.Replica, h http.Handler) {
 	h.ServeHTTP(copied, httptest.NewRequestWithContext(ctx, http.MethodPost, link("/enqueue", "queue", queue, "copy", wireid.Message(sent.Items[2].Ref)), nil))
 	require.Contains(t, copied.Body.String(), "would not wait for its batch")
 
+	copied = httptest.NewRecorder()
+	h.ServeHTTP(copied, httptest.NewRequestWithContext(ctx, http.MethodPost, link("/enqueue", "queue", queue, "copy", wireid.Message(sent.Items[3].Ref)), nil))
+	require.Equal(t, http.StatusSeeOther, copied.Code, copied.Body)
+	require.NotContains(t, message(4), "Replaced by", "a copy of the old version must not cancel the new one")
+
 	overrides := func(path, group string) map[string]storage.GroupLimit {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, link(path, "queue", queue, "group", group), nil))

@@ -15,6 +15,7 @@ func ToInsert(imported []storage.Imported) []storage.NewMessage {
 	for i := range imported {
 		from := &imported[i]
 		m := from.NewMessage
+		m.Copied = true
 		m.WireBytes += int64(len(from.Checkpoint)) // a delivery carries the checkpoint (C13)
 		messages[i] = m
 	}

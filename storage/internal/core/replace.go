@@ -39,10 +39,10 @@ func Superseded(old storage.Flow, by storage.Ref, next storage.Flow) storage.Flo
 // Replace returns the new state of a message with the given flow and ready time, which replaces the
 // messages in old (DB1, DB2).
 //
-// A backend applies it after inserting a batch, for the last new message with ReplacePending of
-// each ordering key. old holds the oldest [MaxReplaced] pending messages of the key that precede
-// that message and that the backend could lock. The backend cancels them, sets their
-// Flow.ReplacedBy, and then updates the key's head.
+// A backend applies it after inserting a batch, for the last new message of each ordering key for
+// which [storage.NewMessage.Replaces] is true. old holds the oldest [MaxReplaced] pending messages of
+// the key that precede that message and that the backend could lock. The backend cancels them, sets
+// their Flow.ReplacedBy, and then updates the key's head.
 func Replace(flow storage.Flow, ready, now time.Time, old []Replaced) Replacement {
 	r := Replacement{Flow: flow, ReadyTime: ready}
 	for _, m := range old {

@@ -48,7 +48,7 @@ type version struct {
 func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 	last := map[int64]int{} // by key id, the last message that replaces others
 	for _, i := range b.New {
-		if m := &b.messages[i]; m.ReplacePending && m.OrderingKey != "" && !b.ended[i] {
+		if m := &b.messages[i]; m.Replaces() && m.OrderingKey != "" && !b.ended[i] {
 			last[keys[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]] = i
 		}
 	}

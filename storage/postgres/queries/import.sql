@@ -16,16 +16,16 @@ WITH item AS MATERIALIZED (
     SELECT m.tid, u.*
     FROM unnest(:positions::bigint[], :attempts::integer[], :max_attempts::integer[], :limit_bases::integer[],
         :worker_ids::text[], :claim_times::timestamptz[], :last_errors::text[], :reason_codes::text[],
-        :histories::text[], :flows::text[], :progress::text[], :checkpoints::bytea[])
+        :histories::text[], :progress::text[], :checkpoints::bytea[])
         AS u (position, attempt, max_attempts, limit_base, worker_id, claim_time, last_error, reason_code,
-            history, flow, progress, checkpoint_data)
+            history, progress, checkpoint_data)
     {{imported_row}}
 )
 UPDATE queuebox.message m
 SET attempt = i.attempt, max_attempts = i.max_attempts, limit_base = m.limit_base + i.limit_base,
     worker_id = nullif(i.worker_id, ''), claim_time = i.claim_time,
     last_error = nullif(i.last_error, ''), reason_code = nullif(i.reason_code, ''),
-    attempt_history = nullif(i.history, '')::jsonb, flow = nullif(i.flow, ''), progress = nullif(i.progress, ''),
+    attempt_history = nullif(i.history, '')::jsonb, progress = nullif(i.progress, ''),
     checkpoint_data = nullif(i.checkpoint_data, '')
 FROM item i
 WHERE m.ctid = i.tid
