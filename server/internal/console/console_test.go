@@ -107,6 +107,7 @@ func TestEveryPageRendersAndEscapesItsData(t *testing.T) {
 	t.Run("a run continues after a failure", func(t *testing.T) { testContinue(t, b, h) })
 	t.Run("revoke spares claims made after the preview", func(t *testing.T) { testRevoke(t, b, h) })
 	t.Run("an unedited copy equals the original", func(t *testing.T) { testCopy(t, b, h) })
+	t.Run("DB1 a copy waits until its blocking original is purged", func(t *testing.T) { testCopyOfBlockingVersion(t, b, h) })
 	t.Run("groups, replacements and checkpoints", func(t *testing.T) { testGroups(t, b, h) })
 	t.Run("M7 stored schedules", func(t *testing.T) { testStoredSchedules(t, b, rl) })
 }

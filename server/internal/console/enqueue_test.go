@@ -77,3 +77,29 @@ func testCopy(t *testing.T, b *replicatest.Replica, h http.Handler) {
 		require.Equal(t, original, copied)
 	}
 }
+
+func testCopyOfBlockingVersion(t *testing.T, b *replicatest.Replica, h http.Handler) {
+	t.Helper()
+	const queue = "copy of a blocking version"
+	ctx, anyone := t.Context(), access.Caller{}
+	_, err := b.CreateQueue(ctx, anyone, api.QueueSpec{Name: queue, Settings: api.Settings{Ordering: new(storage.OrderingBlockOnDead)}})
+	require.NoError(t, err)
+	_, err = b.EnqueueOne(ctx, anyone, storage.NewMessage{Queue: queue, Payload: []byte("wrong"), OrderingKey: "k", ReplacePending: true})
+	require.NoError(t, err)
+	original := b.Poll(queue, "w", 1)[0]
+	require.NoError(t, b.Apply(broker.Settlement{Queue: queue, Claim: api.RefOf(original), Action: storage.ActionDeadLetter}))
+
+	address := link("/enqueue", "queue", queue, "copy", wireid.Message(original.Message.Ref), "payload", "corrected")
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, address, nil))
+	require.Contains(t, w.Header().Get("Location"), "done=enqueued")
+	require.Empty(t, b.Poll(queue, "w", 1))
+
+	dead := api.Filter{States: []storage.State{storage.StateDead}}
+	purged, err := b.Purge(ctx, anyone, admin.BulkRequest{Queue: queue, Filter: dead, All: true})
+	require.NoError(t, err)
+	require.EqualValues(t, 1, purged.Count)
+	claimed := b.Poll(queue, "w", 1)
+	require.Len(t, claimed, 1)
+	require.Equal(t, "corrected", string(claimed[0].Message.Payload))
+}
