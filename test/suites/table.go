@@ -80,10 +80,11 @@ func table() []suite {
 		// detector, so that they do not compile the same packages at once. Short suites come last, so
 		// that no core is idle for long before the first suite that runs alone.
 		{
-			name:    "server",
-			about:   "The server's packages, with the race detector",
-			group:   groupAll,
-			command: `scripts/test sqlite,postgres -race ./server/... $FLAGS`,
+			name:  "server",
+			about: "The server's packages, with the race detector",
+			group: groupAll,
+			// The relay is the slowest package. If it started last, it would leave the other cores idle.
+			command: `scripts/test sqlite,postgres -race ./server/relay ./server/... $FLAGS`,
 		},
 		{
 			name:    "docs",
