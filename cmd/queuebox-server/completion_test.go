@@ -67,9 +67,10 @@ func TestCompletionScripts(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.Symlink(e2e.Binary(t), filepath.Join(dir, "queuebox-server")))
 	for shell, script := range map[string]string{
-		"bash": `source <(queuebox-server completion bash)
-			eval "spec=($(complete -p queuebox-server))"
-			COMP_LINE='queuebox-server messages ' ${spec[4]}`,
+		// bash 3.2 prints a registered command without its quotes, so note it while it is registered.
+		"bash": `complete() { builtin complete "$@" && registered=$4; }
+			eval "$(queuebox-server completion bash)"
+			COMP_LINE='queuebox-server messages ' $registered`,
 		"zsh": `compdef() { registered=$1 }
 			compadd() { print -l -- $matches; matches=() }
 			source <(queuebox-server completion zsh)

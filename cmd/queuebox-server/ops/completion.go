@@ -23,7 +23,7 @@ type completionCmd struct {
 
 // Help returns the command's detailed help.
 func (completionCmd) Help() string {
-	return "bash: source <(queuebox-server completion bash)\n\n" +
+	return "bash: eval \"$(queuebox-server completion bash)\"\n\n" +
 		"zsh, after compinit: source <(queuebox-server completion zsh)\n\n" +
 		"fish: queuebox-server completion fish | source"
 }
