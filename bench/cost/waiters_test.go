@@ -23,7 +23,7 @@ const (
 
 // The server's resident memory must stay below 250 MB while it serves 1,000 Heartbeat streams,
 // 1,000 idle Work streams and 9,000 waiting Claim requests.
-func TestMemoryOfWaitersAndStreams(t *testing.T) {
+func TestMemoryOfWaitersAndStreams_NoRace(t *testing.T) {
 	need.NoRace(t, "measures memory use")
 	need.Slow(t, "opens 11,000 concurrent calls")
 	if runtime.GOOS != "linux" {

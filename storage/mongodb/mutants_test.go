@@ -22,9 +22,9 @@ import (
 // if the process runs the mutant for that match.
 type mutation struct{ name, pattern, replacement string }
 
-// TestFenceMutants checks that a test fails if any token or lease check is weakened. The checks are
+// TestFenceMutants_Torture checks that a test fails if any token or lease check is weakened. The checks are
 // Go code here, so it builds a test binary in which a variable selects the check to weaken.
-func TestFenceMutants(t *testing.T) {
+func TestFenceMutants_Torture(t *testing.T) {
 	need.FullSize(t, "tests the conformance suite")
 	if os.Getenv(fencetest.EnvMutant) != "" {
 		storagetest.RunFences(t, storagetest.Backend{New: newInstance})
@@ -32,7 +32,7 @@ func TestFenceMutants(t *testing.T) {
 	}
 	testdb.MongoDB(t) // run only together with the other MongoDB tests
 	t.Run("store", func(t *testing.T) {
-		requireKilled(t, ".", ".", []string{"-test.run=^TestFenceMutants$|^TestTransactions$/S13_lease_ends_while"},
+		requireKilled(t, ".", ".", []string{"-test.run=^TestFenceMutants_Torture$|^TestTransactions$/S13_lease_ends_while"},
 			// Writes skip a message that fails the check. Reads use it without negation.
 			mutation{"token", `!m\.claimedWith\(([\w.\[\]]+)\)`, `!(m.claimedWith($1) || MUTATED && m != nil && m.State == storage.StateProcessing)`},
 			mutation{"lease", `t\.fence\(m\)`, `(MUTATED || $0)`},

@@ -10,7 +10,7 @@ import (
 )
 
 // Each case introduces one defect into a statement and checks that the linter reports it.
-func TestLintDetectsStatementDefects(t *testing.T) {
+func TestLintDetectsStatementDefects_NoRace(t *testing.T) {
 	need.NoRace(t, "analyzes source files, with no concurrency")
 	l := readSchema(t)
 	source := readEngineSource(t)
@@ -94,7 +94,7 @@ func TestLintDetectsStatementDefects(t *testing.T) {
 }
 
 // Each case introduces one defect into the migration and checks that the linter reports it.
-func TestLintDetectsSchemaDefects(t *testing.T) {
+func TestLintDetectsSchemaDefects_NoRace(t *testing.T) {
 	need.NoRace(t, "analyzes source files, with no concurrency")
 	whole := migrations(t)
 	require.Empty(t, schemaProblems(parseSchema(t, whole)), "the unmodified SQL must pass")

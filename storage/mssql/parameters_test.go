@@ -19,7 +19,7 @@ import (
 
 // Every statement argument in package sqlengine must have a Go type that maps to a SQL Server type.
 // Each argument name must always have the same type, so that a statement has one cached plan.
-func TestParameters_HaveOneTypeEach(t *testing.T) {
+func TestParameters_HaveOneTypeEach_NoRace(t *testing.T) {
 	need.NoRace(t, "analyzes source files, with no concurrency")
 	need.Slow(t, "type-checks sqlengine and its imports from source")
 	t.Parallel()

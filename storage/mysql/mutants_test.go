@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/fencetest"
 )
 
-func TestFenceMutants(t *testing.T) {
+func TestFenceMutants_Torture(t *testing.T) {
 	guards := append(fencetest.SQLEngineGuards("INTERVAL 1 DAY"),
 		fencetest.Guard{Mutants: "queuebox_mark/token_2", Statement: "queuebox_mark", Old: "v_row_token = v_token", New: "TRUE"},
 		fencetest.Guard{Mutants: "queuebox_mark/lease_2.*", Statement: "queuebox_mark", Old: "v_lease_end > v_now", New: "TRUE"},

@@ -170,7 +170,7 @@ func TestE1FailedKeyInsertRollsBackMessage(t *testing.T) {
 
 // Statements with very large arguments must be sent one per query. The driver prepares such
 // statements instead of inlining the arguments, and a multi-statement query cannot be prepared.
-func TestC13LargeStatementsAreSentSeparately(t *testing.T) {
+func TestC13LargeStatementsAreSentSeparately_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
@@ -195,7 +195,7 @@ func TestC13LargeStatementsAreSentSeparately(t *testing.T) {
 
 // A large first statement is sent separately from START TRANSACTION but must still be part of the
 // transaction.
-func TestD1LargeFirstStatementIsTransactional(t *testing.T) {
+func TestD1LargeFirstStatementIsTransactional_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	d := newDatabase(t, false)
 	db, err := mysql.Pool(d.url)

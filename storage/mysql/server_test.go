@@ -85,7 +85,7 @@ func TestD1OverridesServerDefaults(t *testing.T) {
 }
 
 // A payload or result of MaxPayload bytes round-trips even if every byte needs escaping (E8, C13).
-func TestE8LargestPayload(t *testing.T) {
+func TestE8LargestPayload_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{}) // with the default max_allowed_packet
@@ -190,7 +190,7 @@ func TestD3E10CrashRecovery(t *testing.T) {
 
 // A payload that exceeds the packet size only when escaped is still accepted. A larger one fails
 // with an error that names max_allowed_packet.
-func TestMaxAllowedPacket(t *testing.T) {
+func TestMaxAllowedPacket_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{"max_allowed_packet": "16M", "innodb_log_file_size": "96M"}})

@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/fencetest"
 )
 
-func TestFenceMutants(t *testing.T) {
+func TestFenceMutants_Torture(t *testing.T) {
 	fencetest.SQL(t, func(t *testing.T, rewrite fencetest.Rewrite) {
 		t.Helper()
 		storagetest.RunFences(t, storagetest.Backend{New: func(t *testing.T, clock bool) *storagetest.Instance {

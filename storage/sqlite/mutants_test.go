@@ -17,7 +17,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestFenceMutants(t *testing.T) {
+func TestFenceMutants_Torture(t *testing.T) {
 	const trigger = "queuebox_mark_insert"
 	fencetest.SQL(t, func(t *testing.T, rewrite fencetest.Rewrite) {
 		t.Helper()
@@ -44,9 +44,9 @@ type keyMutant struct {
 	report string
 }
 
-// TestKeyMutants checks that the random model of groups, batches and debounce finds a bug in each. At
+// TestKeyMutants_Torture checks that the random model of groups, batches and debounce finds a bug in each. At
 // the normal size, it only checks that the bugs can still be planted.
-func TestKeyMutants(t *testing.T) {
+func TestKeyMutants_Torture(t *testing.T) {
 	mutants := []keyMutant{{
 		name:   "redriven member still counts as dead",
 		path:   "core/fan_in.go",

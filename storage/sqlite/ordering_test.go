@@ -255,7 +255,7 @@ func fillKey(t *testing.T, s *Store, queueID int64, key string, n int) {
 
 // A large backlog on one ordering key must not slow down other keys. Processing their messages may
 // read at most three times as many database pages as in an empty queue.
-func TestO8_CostOfAnotherKey(t *testing.T) {
+func TestO8_CostOfAnotherKey_NoRace(t *testing.T) {
 	need.NoRace(t, "fills large tables, with no concurrency")
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "cost", storage.OrderingSkipDead)

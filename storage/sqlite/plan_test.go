@@ -243,7 +243,7 @@ func TestQueriesShareTheClock(t *testing.T) {
 
 // Claiming from a queue with many delayed or leased messages reads at most three times as many
 // database pages as claiming from an otherwise empty queue.
-func TestC12_CostOfAClaim(t *testing.T) {
+func TestC12_CostOfAClaim_NoRace(t *testing.T) {
 	need.NoRace(t, "fills large tables, with no concurrency")
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "cost", storage.QueueSettings{CompletedRetention: time.Hour}, 0)

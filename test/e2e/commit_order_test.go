@@ -17,7 +17,7 @@ import (
 
 // Eight writers enqueue each new version of a row while they hold the row's lock. The first
 // versions accumulate before any replica runs, and each replica is killed once.
-func TestO10VersionsOfLockedRowsArriveInOrder(t *testing.T) {
+func TestO10VersionsOfLockedRowsArriveInOrder_Torture(t *testing.T) {
 	need.Slow(t, "load with server crashes")
 	EachConcurrently(t, func(t *testing.T, db *Database) {
 		total := need.Size(400, 10_000)

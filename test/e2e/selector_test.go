@@ -24,7 +24,7 @@ import (
 
 // The list, the count, the export, the preview and the action must all cover the messages that a
 // filter describes, and no other message may change.
-func TestM2RandomFiltersSelectTheSameMessagesEverywhere(t *testing.T) {
+func TestM2RandomFiltersSelectTheSameMessagesEverywhere_Torture(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := newSelection(t, db)
 		rounds := need.Size(40, 400)

@@ -17,7 +17,7 @@ func TestSC6StoredSchedulesOnTwoReplicas(t *testing.T) {
 	testStoredSchedules(t, 3, time.Second)
 }
 
-func TestSC6TenThousandStoredSchedules(t *testing.T) {
+func TestSC6TenThousandStoredSchedules_Torture(t *testing.T) {
 	need.FullSize(t, "stores 10,000 schedules and waits for four ticks of each")
 	testStoredSchedules(t, 10_000, 15*time.Second)
 }

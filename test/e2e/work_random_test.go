@@ -176,7 +176,7 @@ func (r *streamRun) checkResults(items []*queueboxv1.SettleItem, results []*queu
 
 // Despite disconnects and server crashes, no stream may receive more messages than it requested,
 // and every message must be completed exactly once.
-func TestT3RandomWorkStreams(t *testing.T) {
+func TestT3RandomWorkStreams_Torture(t *testing.T) {
 	need.Slow(t, "random load with server crashes")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const workers = 6

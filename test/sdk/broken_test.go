@@ -31,11 +31,11 @@ func (d defect) wrap(s *scenario) string {
 	return p.address
 }
 
-// TestBrokenDriver checks that each scenario detects its defect, and with the intended assertion.
+// TestBrokenDriver_Torture checks that each scenario detects its defect, and with the intended assertion.
 // TestConformance shows that the same driver passes without the defect.
 //
 //nolint:tparallel // other tests would delay the renewals of short leases
-func TestBrokenDriver(t *testing.T) {
+func TestBrokenDriver_Torture(t *testing.T) {
 	requireSDK(t, "go")
 	need.FullSize(t, "repeats every scenario with a defect")
 	variants := buildDrivers(t, "go")

@@ -31,7 +31,7 @@ const (
 //
 //	driver -> network (TCP faults) -> proxy (gRPC faults and recording) -> server
 //
-// Checks of the SDK use the embedded assertions, whose failures TestBrokenDriver expects. Hangs and
+// Checks of the SDK use the embedded assertions, whose failures TestBrokenDriver_Torture expects. Hangs and
 // failures of the harness itself are reported to t.
 type scenario struct {
 	*require.Assertions

@@ -121,10 +121,7 @@ func (r *runner) runOne(ctx context.Context, s suite, live bool) (result, error)
 		return res, err
 	}
 	defer func() { _ = os.Remove(missingFile) }()
-	cmd, err := r.command(ctx, s)
-	if err != nil {
-		return res, err
-	}
+	cmd := r.command(ctx, s)
 	cmd.Env = append(cmd.Env, need.EnvMissing+"="+missingFile)
 
 	r.printf("==> started %s; its log is %s\n", s.name, res.Log)
@@ -176,7 +173,7 @@ func (r *runner) filter(s suite) string {
 	}
 }
 
-func (r *runner) command(ctx context.Context, s suite) (*exec.Cmd, error) {
+func (r *runner) command(ctx context.Context, s suite) *exec.Cmd {
 	flags := fmt.Sprintf("-p=%d -parallel=%d %s", packagesAtOnce(), cmp.Or(s.parallel, perCore(1)), r.testFlags)
 	cmd := exec.CommandContext(ctx, "bash", "-ec", strings.ReplaceAll(s.command, "$FLAGS", flags))
 	// Some suites and tests run make, which must not inherit the arguments of this run.
@@ -188,15 +185,7 @@ func (r *runner) command(ctx context.Context, s suite) (*exec.Cmd, error) {
 	if s.group == groupTorture {
 		cmd.Env = append(cmd.Env, "QUEUEBOX_TEST_FULL_SIZE=1", need.EnvRequire+"="+cmp.Or(os.Getenv(need.EnvRequire), "all"))
 	}
-	if len(s.declared) > 0 {
-		found, err := findDeclarations(s.declared)
-		if err != nil {
-			return nil, err
-		}
-		tests, packages := selection(found)
-		cmd.Env = append(cmd.Env, "TESTS="+tests, "PACKAGES="+packages)
-	}
-	return cmd, nil
+	return cmd
 }
 
 // runGroup runs cmd in a process group of its own, and leaves none of the group running. If the

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -175,18 +174,12 @@ func TestSuitesShareTheMachineUnlessAlone(t *testing.T) {
 	succeed(t, table, "run", "all")
 }
 
-func TestFlagsAndDeclaredTestsReachTheCommand(t *testing.T) {
+func TestFlagsReachTheCommand(t *testing.T) {
 	newRepository(t)
 	t.Setenv("TESTFLAGS", "-run 'A|B'")
-	require.NoError(t, os.Mkdir("pkg", 0o700))
-	require.NoError(t, os.WriteFile(filepath.Join("pkg", "a_test.go"), []byte(`package pkg
-		func TestA(t *testing.T) { t.Run("", func(t *testing.T) { need.NoRace(t, "") }) }
-		func TestB(t *testing.T) { need.Slow(t, "") } // need.NoRace
-		func TestC(t *testing.T) { need.NoRace(t, "") }`), 0o600))
-	s := fake("a", `printf '<%s>' "$TESTS" $PACKAGES $FLAGS`)
-	s.declared = []string{"NoRace"}
+	s := fake("a", `printf '<%s>' $FLAGS`)
 	s.parallel = 7
-	require.Regexp(t, `<\^\(TestA\|TestC\)\$><\./pkg><-p=\d+><-parallel=7><-run><A\|B>`, succeed(t, []suite{s}, "run", "a"))
+	require.Regexp(t, `<-p=\d+><-parallel=7><-run><A\|B>`, succeed(t, []suite{s}, "run", "a"))
 }
 
 func TestInterruptStopsEveryProcessAndRecordsNothing(t *testing.T) {

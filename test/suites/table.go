@@ -17,9 +17,6 @@ type suite struct {
 	alone bool
 	// parallel is the number of one package's tests that run at once. The default is one per core.
 	parallel int
-	// declared lists functions of package need. $TESTS is a pattern for the tests that call one of
-	// them, and $PACKAGES lists the packages of those tests.
-	declared []string
 	// wants lists variables without which the command tests less than it should.
 	wants []string
 	// command is a shell script. $FLAGS stands for the parallelism flags followed by TESTFLAGS.
@@ -67,7 +64,6 @@ func ciSuites() (shared []string, alone string) {
 
 // table lists every suite. A group's suites start in this order.
 func table() []suite {
-	sized := []string{"Size", "FullSize"}
 	return []suite{
 		{
 			name:     "quick",
@@ -140,11 +136,11 @@ func table() []suite {
 			command: `scripts/test sqlite,postgres ./test/console -console $FLAGS`,
 		},
 		{
-			name:     "norace",
-			about:    "Tests that the race detector would distort",
-			group:    groupAll,
-			declared: []string{"NoRace"},
-			command:  `scripts/test sqlite,postgres,mysql -run "$TESTS" $PACKAGES $FLAGS`,
+			name:  "norace",
+			about: "Tests that the race detector would distort",
+			group: groupAll,
+			command: `scripts/test sqlite,postgres,mysql -run '_NoRace$' \
+				./storage/sqlite ./storage/mysql ./storage/mssql ./bench/cost $FLAGS`,
 		},
 		{
 			name:    "hostile",
@@ -250,16 +246,14 @@ func table() []suite {
 			about:    "Conformance and load at full size through mongos",
 			group:    groupTorture,
 			parallel: perCore(2),
-			declared: sized,
-			command:  `scripts/test mongos -run "$TESTS|"'` + conformance + `' -skip TestFenceMutants ./storage/mongodb ./test/e2e $FLAGS`,
+			command:  `scripts/test mongos -run '_Torture$|` + conformance + `' -skip TestFenceMutants ./storage/mongodb ./test/e2e $FLAGS`,
 		},
 		{
 			name:     "torture-load",
 			about:    "The end-to-end crash and load tests at full size",
 			group:    groupTorture,
 			parallel: perCore(3),
-			declared: sized,
-			command:  `scripts/test sqlite,postgres,mysql -run "$TESTS" ./test/e2e $FLAGS`,
+			command:  `scripts/test sqlite,postgres,mysql -run '_Torture$' ./test/e2e $FLAGS`,
 		},
 		{
 			name:  "torture-conformance",
@@ -273,23 +267,20 @@ func table() []suite {
 			about:    "Ten failovers and long outages of shards",
 			group:    groupTorture,
 			parallel: 3,
-			declared: sized,
-			command:  `scripts/test sqlite -run "$TESTS" -skip ReplicaKilledInTransaction ./test/cluster -cluster $FLAGS`,
+			command:  `scripts/test sqlite -run '_Torture$' -skip ReplicaKilledInTransaction ./test/cluster -cluster $FLAGS`,
 		},
 		{
 			name:     "torture-relay",
 			about:    "10,000 events on each route, through crashes",
 			group:    groupTorture,
 			parallel: 8,
-			declared: sized,
-			command:  `scripts/test sqlite,postgres -run "$TESTS" ./test/relay -relay $FLAGS`,
+			command:  `scripts/test sqlite,postgres -run '_Torture$' ./test/relay -relay $FLAGS`,
 		},
 		{
-			name:     "torture-bench",
-			about:    "A brief run of the comparison benchmark",
-			group:    groupTorture,
-			declared: sized,
-			command:  `"$GO" test -C ./bench/cmd/queuebox-bench -vet=off -count=1 -timeout=30m -run "$TESTS" . $FLAGS`,
+			name:    "torture-bench",
+			about:   "A brief run of the comparison benchmark",
+			group:   groupTorture,
+			command: `"$GO" test -C ./bench/cmd/queuebox-bench -vet=off -count=1 -timeout=30m -run '_Torture$' . $FLAGS`,
 		},
 		{
 			name:    "torture-recovery",
@@ -304,8 +295,7 @@ func table() []suite {
 			group:    groupTorture,
 			alone:    true,
 			parallel: 32,
-			declared: sized,
-			command:  `scripts/test sqlite,postgres -run "$TESTS" ./test/sdk -sdk="$SDKS" $FLAGS`,
+			command:  `scripts/test sqlite,postgres -run '_Torture$' ./test/sdk -sdk="$SDKS" $FLAGS`,
 		},
 
 		{

@@ -5,6 +5,7 @@ package main
 import (
 	"os"
 	"os/exec"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -44,7 +45,6 @@ func TestEachNameSelectsOneValidCommand(t *testing.T) {
 		require.Equal(t, []string{s.name}, names(group(t, s.name)))
 		out, err := exec.Command(need.Program(t, "bash"), "-nc", s.command).CombinedOutput()
 		require.NoError(t, err, "%s: %s", s.name, out)
-		require.Equal(t, len(s.declared) > 0, strings.Contains(s.command, "$TESTS"), s.name)
 	}
 }
 
@@ -60,33 +60,29 @@ func TestOmittedPackagesHaveASuite(t *testing.T) {
 	}
 }
 
-func TestEveryTestWithoutRaceIsSelected(t *testing.T) {
-	t.Chdir("../..")
-	found, err := findDeclarations(group(t, "norace")[0].declared)
-	require.NoError(t, err)
-	require.NotEmpty(t, found)
-	for _, d := range found {
-		assert.NotEmpty(t, d.test, "%s: call need.NoRace in the Test function itself", d.dir)
+// grep searches the files that git tracks.
+func grep(t *testing.T, args ...string) string {
+	t.Helper()
+	if _, err := os.Stat(".git"); err != nil {
+		t.Skip("searches the files that git tracks")
 	}
+	out, err := exec.Command(need.Program(t, "git"), append([]string{"grep"}, args...)...).Output()
+	require.NoError(t, err)
+	return string(out)
 }
 
-func TestEverySizedTestIsTortured(t *testing.T) {
+func TestEveryTestWithASuffixHasASuite(t *testing.T) {
 	t.Chdir("../..")
-	found, err := findDeclarations(group(t, "torture-load")[0].declared)
-	require.NoError(t, err)
-	require.NotEmpty(t, found)
-	for _, d := range found {
-		// These helpers are the conformance suite and its mutants, which have suites of their own.
-		if d.dir == "./storage/storagetest" || d.dir == "./test/testutil/fencetest" {
-			continue
+	runFlag := regexp.MustCompile(`-run '?([^' ]+)`)
+	for suffix, suites := range map[string][]suite{"_NoRace": group(t, "norace"), "_Torture": group(t, groupTorture)} {
+		for line := range strings.Lines(grep(t, "-o", "^func Test[[:alnum:]_]*"+suffix, "*_test.go")) {
+			file, test, _ := strings.Cut(strings.TrimSpace(line), ":func ")
+			selected := slices.ContainsFunc(suites, func(s suite) bool {
+				pattern := regexp.MustCompile(runFlag.FindStringSubmatch(s.command)[1])
+				return pattern.MatchString(test) && slices.Contains(strings.Fields(s.command), "./"+path.Dir(file))
+			})
+			assert.True(t, selected, "no suite runs %s in %s", test, file)
 		}
-		require.NotEmpty(t, d.test, "%s: call need.Size and need.FullSize in the Test function itself", d.dir)
-		named := regexp.MustCompile(`-run '?(\w+\|)*` + d.test + `\b`)
-		covered := slices.ContainsFunc(group(t, groupTorture), func(s suite) bool {
-			selects := len(s.declared) > 0 || named.MatchString(s.command)
-			return selects && slices.Contains(strings.Fields(s.command), d.dir)
-		})
-		assert.True(t, covered, "no suite of make torture runs %s in %s", d.test, d.dir)
 	}
 }
 
@@ -109,12 +105,8 @@ func TestEverySuiteHasAJobAndIsDocumented(t *testing.T) {
 
 func TestMentionedSuitesExist(t *testing.T) {
 	t.Chdir("../..")
-	if currentTree().commit == "unversioned" {
-		t.Skip("searches the files that git tracks")
-	}
-	out, err := exec.Command("git", "grep", "-hoE", " SUITE=[a-z0-9-]+").Output()
-	require.NoError(t, err)
-	for _, m := range regexp.MustCompile(`=(.+)`).FindAllStringSubmatch(string(out), -1) {
+	out := grep(t, "-hoE", " SUITE=[a-z0-9-]+")
+	for _, m := range regexp.MustCompile(`=(.+)`).FindAllStringSubmatch(out, -1) {
 		if m[1] != "name" {
 			group(t, m[1])
 		}

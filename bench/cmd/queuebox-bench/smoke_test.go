@@ -20,8 +20,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// TestProgram builds queuebox-bench and the server once, for the tests that run them.
-func TestProgram(t *testing.T) {
+// TestProgram_Torture builds queuebox-bench and the server once, for the tests that run them.
+func TestProgram_Torture(t *testing.T) {
 	need.Slow(t, "runs the comparison benchmark")
 	if _, err := host.BinDir(); err != nil {
 		need.Missing(t, "postgres", err.Error())

@@ -4,8 +4,8 @@
 // A test whose component is missing is skipped, unless [EnvRequire] requires the component. CI
 // sets that variable so that a broken installation cannot silently reduce coverage.
 //
-// Some suites find their tests by searching the source for calls to [NoRace], [Size] and
-// [FullSize]. Call those in the Test function itself, not in a helper.
+// Suites select tests by the end of their names: _NoRace for a test that calls [NoRace], and _Torture
+// for one that calls [Size] or [FullSize].
 package need
 
 import (
@@ -85,29 +85,41 @@ func Slow(tb testing.TB, reason string) {
 	}
 }
 
-// NoRace skips the test under the race detector, and adds it to the suite "norace". The reason says
-// why the detector would distort the test or be wasted on it.
+// NoRace skips the test under the race detector. The reason says why the detector would distort the
+// test or be wasted on it. The test's name must end in _NoRace, so that the suite "norace" runs it.
 func NoRace(tb testing.TB, reason string) {
 	tb.Helper()
+	requireSuffix(tb, "_NoRace")
 	if RaceEnabled {
 		tb.Skipf("run make test SUITE=norace: %s", reason)
 	}
 }
 
 // FullSize skips the test unless QUEUEBOX_TEST_FULL_SIZE is set. Use it for a long test that checks
-// a test suite or a benchmark, not the server itself. The reason says why the test is slow.
+// a test suite or a benchmark, not the server itself. The reason says why the test is slow. The
+// test's name must end in _Torture.
 func FullSize(tb testing.TB, reason string) {
 	tb.Helper()
+	requireSuffix(tb, "_Torture")
 	if !Size(false, true) {
 		tb.Skip("run make torture, or set QUEUEBOX_TEST_FULL_SIZE: " + reason)
 	}
 }
 
 // Size selects the size or duration of a load test. It returns full if QUEUEBOX_TEST_FULL_SIZE is
-// set, as it is by "make torture", and normal otherwise.
+// set, as it is by "make torture", and normal otherwise. That command repeats the conformance suite
+// and the tests whose names end in _Torture.
 func Size[T any](normal, full T) T {
 	if os.Getenv("QUEUEBOX_TEST_FULL_SIZE") != "" {
 		return full
 	}
 	return normal
+}
+
+func requireSuffix(tb testing.TB, suffix string) {
+	tb.Helper()
+	function, _, _ := strings.Cut(tb.Name(), "/")
+	if !strings.HasSuffix(function, suffix) {
+		tb.Fatalf("no suite would run %s; rename it to %s", function, function+suffix)
+	}
 }

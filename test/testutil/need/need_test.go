@@ -50,3 +50,8 @@ func TestEngineSkipsOnlyIfOthersAreListed(t *testing.T) {
 	t.Setenv(need.EnvEngines, "")
 	require.NotPanics(t, func() { need.Engine(recorder{t}, "postgres") })
 }
+
+func TestNameWithoutItsSuffixFails(t *testing.T) {
+	require.PanicsWithValue(t, "fail", func() { need.NoRace(recorder{t}, "") })
+	require.PanicsWithValue(t, "fail", func() { need.FullSize(recorder{t}, "") })
+}
