@@ -3,9 +3,13 @@ package deps_test
 import (
 	"encoding/json"
 	"errors"
+	"go/parser"
+	"go/token"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -24,12 +28,15 @@ type pkg struct {
 	GoFiles    []string
 	Imports    []string // direct imports, excluding test files
 	Deps       []string // transitive imports, excluding test files
+
+	TestImports, XTestImports []string // direct imports of the test files
 }
 
 // list runs `go list` in the root of the repository.
 func list(t *testing.T, args ...string) []pkg {
 	t.Helper()
-	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Name,Standard,Dir,GoFiles,Imports,Deps"}, args...)...)
+	const fields = "ImportPath,Name,Standard,Dir,GoFiles,Imports,Deps,TestImports,XTestImports"
+	cmd := exec.Command("go", append([]string{"list", "-json=" + fields}, args...)...)
 	cmd.Dir = "../.."
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
@@ -66,6 +73,21 @@ func requireNone(t *testing.T, packages []pkg, why string, trees ...string) {
 			require.False(t, within(dep, trees...), "%s depends on %s: %s", p.ImportPath, dep, why)
 		}
 	}
+}
+
+// imports returns the direct imports of the packages that match the patterns.
+func imports(t *testing.T, patterns ...string) []string {
+	t.Helper()
+	var all []string
+	for _, p := range list(t, patterns...) {
+		all = append(all, p.Imports...)
+	}
+	return all
+}
+
+func standard(path string) bool {
+	first, _, _ := strings.Cut(path, "/")
+	return !strings.Contains(first, ".")
 }
 
 func ours(suffix string) string { return module + "/" + suffix }
@@ -119,13 +141,26 @@ func TestBackendsAreIndependent(t *testing.T) {
 		requireNone(t, list(t, "./storage/"+engine+"/..."), "a backend must not use the server or another backend", foreign...)
 	}
 	// Shared storage code must not depend on a backend or a driver.
-	requireNone(t, list(t, "./storage/internal/sqlengine/..."), "shared code must be independent of the engine",
+	requireNone(t, list(t, "./storage/internal/..."), "shared code must be independent of the engine",
 		append(append(wire, drivers()...), ours("storage/mysql"), ours("storage/mssql"))...)
 	requireNone(t, list(t, "./storage/internal/core/..."), "this package must be independent of the database",
 		append(append(wire, drivers()...), "database/sql", ours("storage/mysql"), ours("storage/mssql"), ours("storage/postgres"), ours("storage/internal/sqlengine"))...)
 	for _, p := range list(t, "./...") {
 		if !within(p.ImportPath, ours("storage/sqlite"), ours("storage/mysql"), ours("storage/mssql"), ours("storage/internal/sqlengine")) {
 			require.NotContains(t, p.Imports, ours("storage/internal/sqlengine"), p.ImportPath)
+		}
+	}
+}
+
+func TestBackendTestsUseNoOtherBackend(t *testing.T) {
+	for engine, foreign := range map[string][]string{
+		"postgres": {"modernc.org/sqlite", ours("storage/sqlite")},
+		"sqlite":   {"github.com/jackc/pgx", ours("storage/postgres")},
+	} {
+		for _, p := range list(t, "./storage/"+engine+"/...") {
+			for _, imported := range slices.Concat(p.TestImports, p.XTestImports) {
+				require.False(t, within(imported, foreign...), "the tests of %s import %s", p.ImportPath, imported)
+			}
 		}
 	}
 }
@@ -149,6 +184,10 @@ func TestClientTxHelperDependencies(t *testing.T) {
 		append(drivers(), ours("storage"), ours("server"))...)
 	requireNone(t, list(t, ours("client/go/pgxtx")), "pgxtx may use only pgx and the client",
 		"modernc.org/sqlite", "github.com/go-sql-driver/mysql", "github.com/microsoft/go-mssqldb", ours("storage"), ours("server"))
+	for _, imported := range imports(t, ours("client/go/sqltx"), ours("client/go/pgxtx"), ours("client/go/internal/...")) {
+		allowed := standard(imported) || within(imported, ours("client/go"), "github.com/jackc/pgx/v5")
+		require.True(t, allowed, "a transaction helper imports %s", imported)
+	}
 	for _, p := range list(t, ours("client/go/...")) {
 		if p.ImportPath != ours("client/go/pgxtx") {
 			require.NotContains(t, p.Deps, "github.com/jackc/pgx/v5", p.ImportPath)
@@ -179,6 +218,32 @@ func TestBinariesExcludeTestCode(t *testing.T) {
 		ours("storage/storagetest"), ours("test/testutil/faults"), ours("test/testutil/testdb"), ours("test/e2e"),
 		ours("test/testutil/proxy"), ours("server/servertest"), ours("server/internal/replica/replicatest"), "github.com/stretchr/testify", "pgregory.net/rapid", "go.uber.org/goleak",
 		"github.com/cloudevents")
+}
+
+func TestLibrariesExcludeTestCode(t *testing.T) {
+	packages := list(t, "./cmd/...", "./server/...", "./internal/...", ours("client/go/..."))
+	packages = slices.DeleteFunc(packages, func(p pkg) bool {
+		return p.ImportPath == ours("server/internal/replica/replicatest")
+	})
+	requireNone(t, packages, "it is for tests only",
+		ours("test"), ours("storage/storagetest"), "github.com/stretchr/testify", "pgregory.net/rapid")
+}
+
+// It reads the source, because go list would download the other queues.
+func TestComparisonBenchmarkUsesOnlyThePublicAPI(t *testing.T) {
+	err := filepath.WalkDir("../../bench/cmd/queuebox-bench", func(name string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
+			return err
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.ImportsOnly)
+		require.NoError(t, err)
+		for _, spec := range file.Imports {
+			imported := strings.Trim(spec.Path.Value, `"`)
+			require.False(t, within(imported, ours("server"), ours("storage"), ours("internal")), "%s imports %s", name, imported)
+		}
+		return nil
+	})
+	require.NoError(t, err)
 }
 
 // The comparison benchmark depends on other queues, so it must remain a separate module.
@@ -251,11 +316,11 @@ func TestLayersAreIndependentOfTransports(t *testing.T) {
 // A transport that used the store or the catalog would bypass authorization.
 func TestTransportsOnlyConvert(t *testing.T) {
 	requireNone(t, list(t, "./server/internal/connlimit"), "connlimit only manages connections", ours("server"), ours("storage"))
-	for _, imported := range list(t, "./server/internal/grpcapi")[0].Imports {
+	for _, imported := range imports(t, "./server/internal/grpcapi/...") {
 		below := within(imported, ours("server/internal/store"), ours("server/internal/catalog"))
 		require.False(t, below, "grpcapi bypasses the operations by importing %s", imported)
 	}
-	for _, imported := range list(t, "./server/internal/httpapi")[0].Imports {
+	for _, imported := range imports(t, "./server/internal/httpapi/...") {
 		if !within(imported, ours("server/internal/grpcapi"), ours("server/internal/api"), ours("server/internal/access")) {
 			require.False(t, within(imported, ours("server/internal"), ours("storage")), "httpapi bypasses the gateway by importing %s", imported)
 		}
