@@ -1,8 +1,6 @@
 package schema
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"io/fs"
 	"regexp"
@@ -20,9 +18,6 @@ var (
 	alterTable = regexp.MustCompile(`^ALTER TABLE ` + name + `\s+(ADD|DROP) (?:COLUMN )?(?:IF (?:NOT )?EXISTS )?(.*)`)
 	insert     = regexp.MustCompile(`^INSERT INTO ` + name + ` \([^)]*\)\s+VALUES`)
 	nextRow    = regexp.MustCompile(`\),\s+\(`)
-
-	// token matches a comment, a string literal, a word or any other character.
-	token = regexp.MustCompile(`(?s)--[^\n]*|/\*.*?\*/|'[^']*'|\w+|\S`)
 
 	// These patterns match one line of a table definition.
 	columnLine = regexp.MustCompile(`^([a-z]\w*)(?: +\w|;)`)
@@ -60,15 +55,6 @@ func Load(files fs.FS, d Dialect) (*Schema, error) {
 		}
 	}
 	return s, nil
-}
-
-// Checksum returns a short hash of a migration that ignores comments, layout and line endings.
-func Checksum(text string) string {
-	tokens := slices.DeleteFunc(token.FindAllString(strings.ReplaceAll(text, "\r\n", "\n"), -1), func(t string) bool {
-		return strings.HasPrefix(t, "--") || strings.HasPrefix(t, "/*")
-	})
-	sum := sha256.Sum256([]byte(strings.Join(tokens, " ")))
-	return hex.EncodeToString(sum[:8])
 }
 
 // split returns a migration's statements and omits comment lines. The format is that of the goose

@@ -2,7 +2,12 @@ package schema_test
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -80,5 +85,25 @@ func TestD7_Checksum(t *testing.T) {
 	}
 	for old, changed := range map[string]string{"text": "int", "-- a": "-- c", " b": "  b", "a text": "atext"} {
 		require.NotEqual(t, want, recorded(strings.ReplaceAll(text, old, changed), nil), changed)
+	}
+}
+
+// Databases store the checksum, so its definition must never change.
+func TestChecksum_HashesTheTokensOfEachMigration(t *testing.T) {
+	token := regexp.MustCompile(`(?s)--[^\n]*|/\*.*?\*/|('[^']*'|\w+|\S)`)
+	paths, err := filepath.Glob("../../*/migrations/*.sql")
+	require.NoError(t, err)
+	require.NotEmpty(t, paths)
+	for _, path := range paths {
+		text, err := os.ReadFile(path)
+		require.NoError(t, err)
+		var tokens []string
+		for _, match := range token.FindAllStringSubmatch(string(text), -1) {
+			if match[1] != "" {
+				tokens = append(tokens, match[1])
+			}
+		}
+		sum := sha256.Sum256([]byte(strings.Join(tokens, " ")))
+		require.Equal(t, hex.EncodeToString(sum[:8]), schema.Checksum(string(text)), path)
 	}
 }
