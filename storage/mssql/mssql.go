@@ -5,7 +5,6 @@ import (
 	"context"
 	"embed"
 	"fmt"
-	"io/fs"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -16,6 +15,8 @@ import (
 
 //go:embed queries
 var queries embed.FS
+
+var renderQueries = sqlengine.RenderOnce(queries)
 
 // clockExpr is the SQL expression for the current time. SQL Server evaluates it once per statement,
 // so the value is stale if the statement waits for a lock. Therefore lock a message in one
@@ -82,7 +83,8 @@ func engine(c Config, schema sqlfile.Schema) *sqlengine.Engine {
 	return &sqlengine.Engine{
 		Name:            "mssql",
 		ReadsSkipLocked: true,
-		Queries:         []fs.FS{schema.FS(sqlengine.Queries), schema.FS(queries)},
+		Statements:      renderQueries,
+		Schema:          schema,
 		Now:             cmp.Or(c.TestClock, clockExpr),
 		Compile:         compile,
 		Begin:           begin,

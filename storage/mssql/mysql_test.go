@@ -1,7 +1,6 @@
 package mssql_test
 
 import (
-	"io/fs"
 	"os"
 	"regexp"
 	"slices"
@@ -27,7 +26,7 @@ var (
 	lastName   = regexp.MustCompile("^`?(?:\\w+`?\\.`?)?(\\w+)`?$")
 )
 
-var renderMySQL = sync.OnceValues((&sqlengine.Engine{Queries: []fs.FS{sqlengine.Queries, os.DirFS("../mysql")}, Now: "sysdate(6)"}).Render)
+var renderMySQL = sync.OnceValues((&sqlengine.Engine{Statements: sqlengine.RenderOnce(os.DirFS("../mysql")), Now: "sysdate(6)"}).Render)
 
 func readMySQL(t *testing.T, name string) mysqlStatement {
 	t.Helper()

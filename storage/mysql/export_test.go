@@ -3,13 +3,10 @@ package mysql
 import (
 	"context"
 	"database/sql"
-	"fmt"
-	"io/fs"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
-	"testing/fstest"
 
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
@@ -63,11 +60,10 @@ func OpenRewritten(c Config, rewrite func(name, sql string) string) (*sqlengine.
 	if err != nil {
 		return nil, err
 	}
-	var file []byte
 	for name, text := range all {
-		file = fmt.Appendf(file, "-- name: %s\n%s\n", name, rewrite(name, text))
+		all[name] = rewrite(name, text)
 	}
-	e.Queries = []fs.FS{fstest.MapFS{"queries/all.sql": {Data: file}}}
+	e.Statements = func() (map[string]string, error) { return all, nil }
 	db, err := t.pool(minPacket)
 	if err != nil {
 		return nil, err

@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"embed"
 	"fmt"
-	"io/fs"
 	"regexp"
 	"sync/atomic"
 
@@ -18,6 +17,8 @@ import (
 
 //go:embed queries
 var queries embed.FS
+
+var renderQueries = sqlengine.RenderOnce(queries)
 
 // clockExpr is the SQL expression for the current time. Unlike NOW, SYSDATE keeps advancing while a
 // statement waits for a lock.
@@ -109,16 +110,16 @@ func engine(c Config, database string) *sqlengine.Engine {
 		qualifier = "`" + database + "`."
 	}
 	return &sqlengine.Engine{
-		Name:      "mysql",
-		Queries:   []fs.FS{sqlengine.Queries, queries},
-		Now:       cmp.Or(c.TestClock, clockExpr),
-		Compile:   sqlengine.Positional,
-		Begin:     begin,
-		Insert:    insert,
-		Join:      join,
-		Qualifier: qualifier,
-		Values:    values{},
-		Errors:    classifier{},
+		Name:       "mysql",
+		Statements: renderQueries,
+		Now:        cmp.Or(c.TestClock, clockExpr),
+		Compile:    sqlengine.Positional,
+		Begin:      begin,
+		Insert:     insert,
+		Join:       join,
+		Qualifier:  qualifier,
+		Values:     values{},
+		Errors:     classifier{},
 
 		GroupClaims:     true,
 		CheckWritable:   checkWritable,

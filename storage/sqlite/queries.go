@@ -4,7 +4,6 @@ import (
 	"embed"
 	"fmt"
 	"strings"
-	"sync"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
@@ -23,22 +22,18 @@ const clockExpr = "(1000 * CAST(round(unixepoch('subsec') * 1000) AS INTEGER))"
 // application's SQLite library, which may be too old to support the subsec modifier.
 const clientClockExpr = "(1000 * CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER))"
 
-// render renders the shared statements and SQLite's own, leaving the clock as a placeholder. That
-// takes longer than the rest of Open, so a process does it once.
-var render = sync.OnceValues(func() (map[string]string, error) {
-	return sqlfile.Load(map[string]any{"now": sqlfile.Text("<now>")}, sqlengine.Queries, queryFiles)
-})
+var renderQueries = sqlengine.RenderOnce(queryFiles)
 
 // loadQueries compiles the statements with the given clock expression.
 func loadQueries(clock string) (map[string]sqlengine.Statement, error) {
-	rendered, err := render()
+	rendered, err := renderQueries()
 	if err != nil {
 		return nil, err
 	}
 	queries := make(map[string]sqlengine.Statement, len(rendered))
 	for name, text := range rendered {
 		var st sqlengine.Statement
-		if st.Text, st.Bind, err = sqlengine.Positional(strings.ReplaceAll(text, "<now>", clock)); err != nil {
+		if st.Text, st.Bind, err = sqlengine.Positional(strings.ReplaceAll(text, sqlengine.Clock, clock)); err != nil {
 			return nil, fmt.Errorf("compile %s: %w", name, err)
 		}
 		queries[name] = st

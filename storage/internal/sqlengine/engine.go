@@ -3,13 +3,13 @@ package sqlengine
 import (
 	"context"
 	"database/sql"
-	"io/fs"
 	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // Engine supplies the database-specific parts of a [Store].
@@ -19,8 +19,10 @@ type Engine struct {
 	// ReadsSkipLocked is set if a read with the access mode "skip" omits locked rows, instead of
 	// returning their last committed versions.
 	ReadsSkipLocked bool
-	// Queries holds the shared [Queries], followed by the engine's dialect and its own statements.
-	Queries []fs.FS
+	// Statements is the result of [RenderOnce] for the engine's dialect and its own statements.
+	Statements func() (map[string]string, error)
+	// Schema, if set, replaces the default schema in the statements.
+	Schema sqlfile.Schema
 	// Now is the SQL expression for the current UTC time.
 	Now string
 	// Compile converts a statement with :name parameters to the driver's syntax. The returned bind

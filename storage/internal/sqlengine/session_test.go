@@ -5,10 +5,8 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
-	"io/fs"
 	"log/slog"
 	"testing"
-	"testing/fstest"
 
 	"github.com/stretchr/testify/require"
 )
@@ -33,7 +31,8 @@ func TestConnectionWithOpenTransactionIsDiscarded(t *testing.T) {
 			conns := &countedConns{}
 			db := sql.OpenDB(conns)
 			s, err := New(db, &Engine{
-				Name: "fake", Queries: []fs.FS{fstest.MapFS{"queries/now.sql": {Data: []byte("-- name: now\n")}}}, Compile: Positional, Errors: unclassifiedErrors{},
+				Name: "fake", Compile: Positional, Errors: unclassifiedErrors{},
+				Statements: func() (map[string]string, error) { return map[string]string{"now": ""}, nil },
 				Begin: func(context.Context, *sql.Conn) (Transaction, error) {
 					return &fakeTransaction{rollback: c.rollback, commit: c.commit}, nil
 				},

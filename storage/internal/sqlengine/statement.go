@@ -1,9 +1,12 @@
 package sqlengine
 
 import (
+	"cmp"
 	"embed"
 	"fmt"
+	"io/fs"
 	"strings"
+	"sync"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
@@ -26,9 +29,30 @@ type compiled struct {
 	bind   func([]Arg) []any
 }
 
-// Render returns the SQL of every statement by name.
+// Clock stands for the current time in the statements that [RenderOnce] returns.
+const Clock = "<now>"
+
+// RenderOnce returns a function that returns the shared statements and an engine's own by name.
+// Rendering takes longer than the rest of opening a store, so all calls share one map, which the
+// caller must not change.
+func RenderOnce(engine fs.FS) func() (map[string]string, error) {
+	return sync.OnceValues(func() (map[string]string, error) {
+		return sqlfile.Load(map[string]any{"now": sqlfile.Text(Clock)}, Queries, engine)
+	})
+}
+
+// Render returns the SQL of every statement by name, with the engine's schema and clock.
 func (e *Engine) Render() (map[string]string, error) {
-	return sqlfile.Load(map[string]any{"now": sqlfile.Text(e.Now)}, e.Queries...)
+	statements, err := e.Statements()
+	if err != nil {
+		return nil, err
+	}
+	schema := cmp.Or(e.Schema, sqlfile.DefaultSchema)
+	rendered := make(map[string]string, len(statements))
+	for name, text := range statements {
+		rendered[name] = strings.ReplaceAll(schema.Rewrite(text), Clock, e.Now)
+	}
+	return rendered, nil
 }
 
 // load renders and compiles all statements of the engine.

@@ -12,20 +12,20 @@ import (
 // SQLServerSettings returns the [Settings] of SQL Server.
 func SQLServerSettings() []string {
 	return []string{
-		"ReadsSkipLocked=true", "Queries", "Now", "Compile", "Begin", "CheckWritable", "CountByRow=true",
+		"ReadsSkipLocked=true", "Statements", "Now", "Compile", "Begin", "CheckWritable", "CountByRow=true",
 		"Join", "ClaimLock", "Insert", "InsertAndCommit", "Values", "Errors",
 	}
 }
 
-// Settings lists the fields of e that are set, except for its name. A flag or a number is listed with
-// its value.
+// Settings lists the fields of e that are set, except for its name and schema. A flag or a number is
+// listed with its value.
 func Settings(e *sqlengine.Engine) []string {
 	var settings []string
 	v := reflect.ValueOf(*e)
 	for i := range v.NumField() {
 		name := v.Type().Field(i).Name
 		value := v.Field(i)
-		if name == "Name" || value.IsZero() {
+		if name == "Name" || name == "Schema" || value.IsZero() {
 			continue
 		}
 		switch value.Kind() {
