@@ -212,6 +212,7 @@ func startReplica(t *testing.T, store storage.Store, config string, configure ..
 	}
 	b, err := replica.New(cfg, replica.Transport{})
 	require.NoError(t, err)
+	b.Broker.Jobs.SetIdlePause(15 * time.Second)
 	r.Relay, err = New(r.mustParse(config), b, Options{
 		Logger: cfg.Logger, Registry: r.registry,
 		QueueDefaults: cfg.QueueDefaults, MaxPayloadBytes: cfg.MaxPayloadBytes, StopTimeout: 10 * time.Second,

@@ -78,6 +78,8 @@ type Runner struct {
 	turn chan struct{}
 	// added holds the jobs of other packages.
 	added []job
+	// idlePause is set by [Runner.SetIdlePause].
+	idlePause time.Duration
 	// noKeys and noClientTx hold the start of the last sweep that found no work for the keys job, and
 	// for the ingest and finish jobs. See [Runner.postponed].
 	noKeys, noClientTx atomic.Pointer[time.Time]
@@ -140,6 +142,10 @@ func (r *Runner) Add(name string, interval time.Duration, page func(context.Cont
 	r.failures.WithLabelValues(name)
 }
 
+// SetIdlePause makes a job that has no work pause for at least d, unless it is woken. It must be
+// called before Run. It breaks the contract's time bounds, and is meant for tests that simulate hours.
+func (r *Runner) SetIdlePause(d time.Duration) { r.idlePause = d }
+
 // WakeClientTx wakes the jobs that process enqueues and settlements from client transactions (the
 // database transactions of applications). It does not block.
 func (r *Runner) WakeClientTx() {
@@ -200,6 +206,9 @@ func (r *Runner) loop(ctx context.Context, j job) {
 		} else if pause == 0 {
 			pause = r.jitter(backoff, 5)
 			backoff = min(2*backoff, maxBackoff)
+		}
+		if err == nil && pause > sweepInterval/2 { // a shorter pause means that the job expects work
+			pause = max(pause, r.idlePause)
 		}
 		woken = sleep(ctx, pause, j.wake)
 		if r.cfg.Idle != nil && !j.runWhenIdle && !failedEntirely(err) && (j.more == nil || !*j.more) {
