@@ -46,19 +46,20 @@ principals:
 				expires := time.Now().Add(time.Minute)
 				token := f.token("app", expires)
 				r := f.run()
-				member := i.sign(claims{"sub": "bob", "groups": []string{"all", "sre", "unlisted"}})
+				subject := i.sign(claims{"exp": expires.Unix()})
+				member := i.sign(claims{"sub": "bob", "exp": expires.Unix(), "groups": []string{"all", "sre", "unlisted"}})
 				reference, err := r.Reference(t.Context(), member)
 				require.NoError(t, err)
 				session, err := r.Resolve(reference)
 				require.NoError(t, err)
 				callers := []*auth.Principal{
-					r.accepts(token), r.accepts("", f.ca.IssueUntil(t, expires, "app.example.com").Leaf), r.accepts(i.sign(nil)), r.accepts(member), session,
+					r.accepts(token), r.accepts("", f.ca.IssueUntil(t, expires, "app.example.com").Leaf), r.accepts(subject), r.accepts(member), session,
 				}
 
 				// Every credential ends: the token is revoked, the CA replaced, and the JWTs expire.
 				f.write(f.AuthFile, file)
 				f.write(f.ClientCAFile, string(testcert.NewCA(t).CertPEM))
-				advance(2 * time.Hour)
+				advance(2 * time.Minute)
 				f.replace(c.old, c.replacement)
 				advance(2 * time.Second)
 				var producers []string

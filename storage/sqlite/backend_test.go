@@ -80,10 +80,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 		t.Helper()
 		return readRow(t, outside, ref)
 	}
-	in.Dump = func(t *testing.T) string {
-		t.Helper()
-		return dump(t, outside)
-	}
+	in.Dump = dumper(t, outside)
 	in.LockRow = func(t *testing.T, ref storage.Ref, how storagetest.LockKind) func() {
 		t.Helper()
 		return lockFile(t, outside, ref, how)
@@ -162,18 +159,23 @@ func queryText(t *testing.T, db *sql.DB, query string, args ...any) (names []str
 	return names, found
 }
 
-// dump returns every row as a line of text. SQLite formats the rows, because scanning each value is
-// slow with the race detector and the suite takes thousands of dumps.
-func dump(t *testing.T, db *sql.DB) string {
+// dumper returns a function that returns every row as a line of text. SQLite formats the rows in a
+// prepared statement, because the suite takes thousands of dumps.
+func dumper(t *testing.T, db *sql.DB) func(*testing.T) string {
 	t.Helper()
 	ctx := context.WithoutCancel(t.Context())
 	// Build one SELECT per table. JSON cannot hold blobs, so they are converted to hexadecimal.
-	var query, text string
+	var query string
 	require.NoError(t, db.QueryRowContext(ctx, `SELECT group_concat(format('SELECT json_object(''table'', %Q, %s) AS line FROM %s', s.name,
 		(SELECT group_concat(format('%Q, iif(typeof(%s) = ''blob'', lower(quote(%s)), %s)', name, name, name, name)) FROM pragma_table_xinfo(s.name)),
 		s.name), ' UNION ALL ') FROM sqlite_schema s WHERE type = 'table' AND name NOT IN ('queuebox_version', 'sqlite_sequence')`).Scan(&query))
-	require.NoError(t, db.QueryRowContext(ctx, "SELECT coalesce(group_concat(line, char(10)), '') FROM ("+query+")").Scan(&text))
-	return text
+	dump, err := db.PrepareContext(ctx, "SELECT coalesce(group_concat(line, char(10)), '') FROM ("+query+")") //nolint:sqlclosecheck // closed with db
+	require.NoError(t, err)
+	return func(t *testing.T) (text string) {
+		t.Helper()
+		require.NoError(t, dump.QueryRowContext(ctx).Scan(&text))
+		return text
+	}
 }
 
 // beginClaim claims a message in a separate transaction and leaves that transaction open.

@@ -311,14 +311,18 @@ func (s *scene) repair(in *incident, command string) {
 func TestAdviceRepairsTheIncidentAndNothingElse(t *testing.T) {
 	t.Parallel()
 	documented := documentedCommands(t)
-	for _, in := range slices.Concat(messageIncidents(), queueIncidents()) {
+	for i, in := range slices.Concat(messageIncidents(), queueIncidents()) {
+		run := withLongScene
+		if i == 0 {
+			run = withScene
+		}
 		if in.explained != "" {
-			withScene(t, in.name+"/explain", func(s *scene) { s.repair(&in, "") })
+			run(t, in.name+"/explain", func(s *scene) { s.repair(&in, "") })
 		}
 		for _, shape := range in.documented {
 			require.NotEmpty(t, documented[shape], "no guide suggests %q", shape)
 			for _, command := range documented[shape] {
-				withScene(t, in.name+"/"+command, func(s *scene) { s.repair(&in, command) })
+				run(t, in.name+"/"+command, func(s *scene) { s.repair(&in, command) })
 			}
 		}
 	}
@@ -492,7 +496,11 @@ func TestHealthyWorkloadsRaiseNoProblem(t *testing.T) {
 			}
 		},
 	} {
-		withScene(t, name, func(s *scene) {
+		run := withLongScene
+		if name == "bursts" {
+			run = withScene
+		}
+		run(t, name, func(s *scene) {
 			for i := range ticks {
 				step(s, i)
 				time.Sleep(tick / 2)

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -99,7 +100,7 @@ func (b *fixture) run(args ...string) outcome {
 	if env.NewContext == nil {
 		env.NewContext = func() (context.Context, context.CancelFunc) { return context.WithCancel(b.t.Context()) }
 	}
-	ctx, err := parser(b.t, &env, []string{"QUEUEBOX_SERVER=" + b.addr}).Parse(args)
+	ctx, err := parser(b.t, &env, []string{"QUEUEBOX_SERVER=" + b.addr}, onlyCommand(args[0])).Parse(args)
 	if err != nil {
 		return outcome{err: UsageError{err}}
 	}
@@ -107,19 +108,34 @@ func (b *fixture) run(args ...string) outcome {
 	return outcome{stdout.String(), stderr.String(), err}
 }
 
-func parser(t *testing.T, env *Env, environ []string) *kong.Kong {
-	t.Helper()
-	var commands struct {
-		Commands
+// commandLine holds every command of this package.
+type commandLine struct {
+	Commands
 
-		Relay struct {
-			Replay ReplayRejectedCmd `cmd:""`
-		} `cmd:""`
-	}
-	p, err := kong.New(&commands, kong.Bind(env), config.Durations(), Limits(), Conditions(), kong.Resolvers(config.NewLoader(environ)),
+	Relay struct {
+		Replay ReplayRejectedCmd `cmd:""`
+	} `cmd:""`
+}
+
+func parser(t *testing.T, env *Env, environ []string, options ...kong.Option) *kong.Kong {
+	t.Helper()
+	options = append(options, kong.Bind(env), config.Durations(), Limits(), Conditions(), kong.Resolvers(config.NewLoader(environ)),
 		kong.Exit(func(int) { t.Error("the parser exits") }))
+	p, err := kong.New(&commandLine{}, options...)
 	require.NoError(t, err)
 	return p
+}
+
+// onlyCommand omits the other commands from a parser, because building them all takes longer than
+// running one.
+func onlyCommand(name string) kong.Option {
+	var others []string
+	for field := range reflect.TypeFor[Commands]().Fields() {
+		if !strings.EqualFold(field.Name, name) {
+			others = append(others, field.Name)
+		}
+	}
+	return kong.IgnoreFields(`^commandLine\.(` + strings.Join(others, "|") + ")$")
 }
 
 // ok runs a command that must succeed and returns what it printed.

@@ -22,6 +22,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/storage/sqlite"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // errVirtualNow is the result of registering the SQL function virtual_now.
@@ -53,6 +54,16 @@ func withScene(t *testing.T, name string, test func(*scene)) {
 		t.Parallel()
 		synctest.Test(t, func(t *testing.T) { test(newScene(t)) })
 	})
+}
+
+// withLongScene is like withScene, for a scene that the quick suite leaves out.
+func withLongScene(t *testing.T, name string, test func(*scene)) {
+	t.Helper()
+	if testing.Short() {
+		t.Run(name, func(t *testing.T) { need.Slow(t, "simulates minutes of traffic") })
+		return
+	}
+	withScene(t, name, test)
 }
 
 func newScene(t *testing.T) *scene {
