@@ -10,8 +10,9 @@ LDFLAGS := -s -w -X main.version=$(VERSION)
 # The platforms of `make release`: all or host.
 PLATFORMS ?= all
 
-# What `make test` runs. `make suites` lists the names, and test/suites/table.go defines them.
-SUITE ?= quick
+# What `make test` runs instead of the quick suite. `make suites` lists the names, and
+# test/suites/table.go defines them.
+SUITE ?=
 # Extra flags for the go test command of a suite, such as TESTFLAGS='-run Redrive'.
 TESTFLAGS ?=
 # The SDKs that the suites test and `make release` packages.
@@ -21,6 +22,8 @@ FUZZTIME ?= 30s
 FUZZ ?= .
 # Extra flags for golangci-lint in `make lint`.
 LINTFLAGS ?=
+# An installed golangci-lint to use. By default, the version in tools.mod is built under .tools/.
+GOLANGCI_LINT ?=
 # The wrapper that starts the benchmarks' databases. WITH= uses only those that the environment names.
 WITH ?= scripts/with-databases
 # Runs per benchmark. benchstat needs at least 6.
@@ -31,10 +34,11 @@ ARGS ?=
 EACH := scripts/each-module
 RUNNER := .tools/bin/suites
 LINT := .tools/bin/golangci-lint
+LINTER := '$(or $(GOLANGCI_LINT),$(CURDIR)/$(LINT))'
 BENCHSTAT := .tools/bin/benchstat
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release demo demo-console demo-polyglot demo-relay demo-tenants fuzz check generate lint fmt tools clean
+.PHONY: help build install release demo demo-console demo-polyglot demo-relay demo-tenants fuzz check generate lint linter fmt tools clean
 .PHONY: test test-all torture suites smoke-sqlserver $(RUNNER)
 .PHONY: bench bench-peers bench-steady bench-shapes bench-backlog bench-shards
 
@@ -72,8 +76,12 @@ demo-tenants: ## Run three applications that use groups and batches.
 	@scripts/compile ./examples/tenants
 	$(GO) run ./examples/tenants
 
-test: $(RUNNER) ## Run the quick tests on SQLite, or SUITE=name.
+test: $(if $(SUITE),$(RUNNER)) ## Run the quick tests on SQLite, or SUITE=name.
+ifeq ($(SUITE),)
+	@scripts/quick-test $(value TESTFLAGS)
+else
 	@$(RUNNER) run $(SUITE)
+endif
 
 test-all: $(RUNNER) ## Run each suite that has not passed on this commit.
 	@$(RUNNER) resume all
@@ -94,13 +102,13 @@ smoke-sqlserver: ## Check a SQL Server briefly, and print a report.
 fuzz: ## Run each fuzz target for FUZZTIME (30s).
 	scripts/fuzz '$(FUZZTIME)' '$(FUZZ)'
 
-check: $(LINT) ## Check generated files, compatibility and lint.
+check: linter ## Check generated files, compatibility and lint.
 	@scripts/step 'generated files' scripts/check-generated
 	@scripts/step 'buf lint' scripts/buf lint
 	@scripts/step 'buf format' scripts/buf format --diff --exit-code
 	@scripts/step 'buf breaking' scripts/check-breaking
 	@scripts/step 'go mod tidy' $(EACH) $(GO) mod tidy -diff
-	@scripts/step 'golangci-lint' $(EACH) '$(CURDIR)/$(LINT)' run ./...
+	@scripts/step 'golangci-lint' $(EACH) $(LINTER) run ./...
 
 generate: ## Regenerate the stubs, reference pages and OpenAPI.
 	scripts/buf generate
@@ -111,11 +119,11 @@ generate: ## Regenerate the stubs, reference pages and OpenAPI.
 			echo "WARNING: the $$sdk stubs were not regenerated. After any change to proto/, even to a comment, run make -C client/$$sdk generate." >&2; \
 	done
 
-lint: $(LINT) ## Run golangci-lint.
-	$(EACH) '$(CURDIR)/$(LINT)' run $(LINTFLAGS) ./...
+lint: linter ## Run golangci-lint.
+	$(EACH) $(LINTER) run $(LINTFLAGS) ./...
 
-fmt: $(LINT) ## Format Go and proto files.
-	$(EACH) '$(CURDIR)/$(LINT)' fmt ./...
+fmt: linter ## Format Go and proto files.
+	$(EACH) $(LINTER) fmt ./...
 	scripts/buf format -w
 
 bench: ## Run the short benchmarks on every installed engine.
@@ -143,6 +151,8 @@ bench-shards:
 # Builds buf, golangci-lint and benchstat under .tools/.
 tools: $(LINT) $(BENCHSTAT)
 	scripts/buf --version
+
+linter: $(if $(GOLANGCI_LINT),,$(LINT))
 
 # Tools are built under a temporary name, so that an interrupted build leaves no partial binary.
 $(LINT): tools.mod tools.sum

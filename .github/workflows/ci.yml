@@ -13,7 +13,21 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  # The checks, the README's commands and each suite of make test-all.
+  # The README's commands and the checks.
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # `buf breaking` compares with main and with earlier commits.
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+      - run: make -k demo test check
+
+  # Each suite of make test-all.
   ci:
     name: ${{ matrix.suite }}
     runs-on: ubuntu-24.04
@@ -22,11 +36,9 @@ jobs:
       fail-fast: false
       matrix:
         suite:
-          - check
           - conformance
           - conformance-race
           - console
-          - demo
           - docs
           - e2e
           - e2e-race
@@ -39,16 +51,12 @@ jobs:
           - norace
           - packages
           - postgres
-          - readme
           - relay
           - sdks
           - server
           - stress
     steps:
       - uses: actions/checkout@v4
-        with:
-          # `buf breaking` compares with main and with earlier commits.
-          fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
@@ -64,6 +72,8 @@ jobs:
           java-version: "17"
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo env "PATH=$PATH" .ci/run packages
+      # The suites sdks and kubernetes need user namespaces, which Ubuntu denies to an ordinary user.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run test SUITE=${{ matrix.suite }}
 
   # What a new contributor runs: no root, no database server, no C compiler.

@@ -78,14 +78,6 @@ func execute(ctx context.Context, out io.Writer, table []suite, args []string) e
 func choose(table []suite, names []string) ([]suite, error) {
 	var chosen []suite
 	for _, name := range names {
-		if name == "ci" {
-			suites, err := chooseCI(table)
-			if err != nil {
-				return nil, err
-			}
-			chosen = append(chosen, suites...)
-			continue
-		}
 		before := len(chosen)
 		for _, s := range table {
 			if s.name == name || s.group == name {
@@ -99,20 +91,12 @@ func choose(table []suite, names []string) ([]suite, error) {
 	return chosen, nil
 }
 
-func chooseCI(table []suite) ([]suite, error) {
-	shared, alone := ciSuites()
-	suites, err := choose(table, append(shared, alone))
-	for i := range suites {
-		suites[i].alone = suites[i].name == alone
-	}
-	return suites, err
-}
-
 func list(out io.Writer, table []suite) {
 	printf(out, "Run one with make test SUITE=name.\n")
 	for _, section := range []struct{ group, heading string }{
 		{groupAll, "make test-all"},
 		{groupTorture, "make torture"},
+		{groupSmoke, "make test SUITE=smoke, as in CI"},
 		{"", "Others"},
 	} {
 		printf(out, "\n%s:\n", section.heading)

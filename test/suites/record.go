@@ -51,7 +51,9 @@ type result struct {
 	Suite   string    `json:"suite"`
 	Started time.Time `json:"started"`
 	Seconds int       `json:"seconds"`
-	Failed  bool      `json:"failed,omitempty"`
+	// CPUSeconds includes the processes that the suite started and waited for.
+	CPUSeconds int  `json:"cpu_seconds"`
+	Failed     bool `json:"failed,omitempty"`
 	// Missing lists the components for lack of which tests were skipped.
 	Missing []string `json:"missing,omitempty"`
 	// Uncounted says why the run does not stand for the whole suite on this commit.
@@ -68,7 +70,7 @@ func (r result) String() string {
 	case len(r.Missing) > 0:
 		outcome = "incomplete"
 	}
-	row := fmt.Sprintf("%-10s %6s  %s", outcome, minutes(r.Seconds), r.Suite)
+	row := fmt.Sprintf("%-10s %6s  CPU %6s  %s", outcome, minutes(r.Seconds), minutes(r.CPUSeconds), r.Suite)
 	if len(r.Missing) > 0 {
 		row += " (missing " + strings.Join(r.Missing, ", ") + ")"
 	}
@@ -154,7 +156,7 @@ func report(out io.Writer, suites []suite) error {
 		if r, found := rec.latest(s.name); found {
 			printf(out, "%s\n", r)
 		} else {
-			printf(out, "%-17s  %s\n", "no result", s.name)
+			printf(out, "%-29s  %s\n", "no result", s.name)
 		}
 		if rec.passed(s.name) {
 			passed++

@@ -135,6 +135,9 @@ func (r *runner) runOne(ctx context.Context, s suite, live bool) (result, error)
 		return res, errInterrupted
 	}
 	res.Seconds = int(time.Since(res.Started).Seconds())
+	if state := cmd.ProcessState; state != nil {
+		res.CPUSeconds = int((state.UserTime() + state.SystemTime()).Seconds())
+	}
 	res.Failed = err != nil
 	res.Missing, err = missing(s, missingFile)
 	if err != nil {

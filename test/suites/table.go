@@ -11,7 +11,7 @@ import (
 type suite struct {
 	name  string
 	about string
-	// group is the group that includes the suite, if any: all or torture.
+	// group is the group that includes the suite, if any: all, torture or smoke.
 	group string
 	// alone keeps other suites from running at the same time.
 	alone bool
@@ -23,13 +23,14 @@ type suite struct {
 	command string
 }
 
-// The groups of make test-all and make torture.
+// The groups of make test-all, make torture and .ci/run.
 const (
 	groupAll     = "all"
 	groupTorture = "torture"
+	groupSmoke   = "smoke"
 )
 
-// Parallelism is set here and in the table's parallel column, and nowhere else. Most tests spend
+// The suites' parallelism is set here and in the table's parallel column. Most tests spend
 // part of their time waiting for a lease or a process, so the numbers exceed the number of cores.
 const suitesAtOnce = 2
 
@@ -53,25 +54,9 @@ func ownSuite() []string {
 	}
 }
 
-// ciSuites lists what .ci/run runs by default, longest first. To keep the run short they all share
-// the machine, except for the demo, which runs alone as it does for a new user.
-func ciSuites() (shared []string, alone string) {
-	return []string{
-		"e2e-race", "readme", "conformance", "check", "server",
-		"smoke-frameworks", "smoke-sdks", "smoke-relay", "smoke-mongodb", "smoke-console",
-	}, "demo"
-}
-
 // table lists every suite. A group's suites start in this order.
 func table() []suite {
 	return []suite{
-		{
-			name:     "quick",
-			about:    "The quick tests on SQLite; the default",
-			parallel: perCore(2),
-			command:  `scripts/test sqlite --all -short $FLAGS`,
-		},
-
 		// The suites that most changes can break come first. Only one of the first two uses the race
 		// detector, so that they do not compile the same packages at once. Short suites come last, so
 		// that no core is idle for long before the first suite that runs alone.
@@ -298,6 +283,43 @@ func table() []suite {
 			command:  `scripts/test sqlite,postgres -run '_Torture$' ./test/sdk -sdk="$SDKS" $FLAGS`,
 		},
 
+		// Longest first. Each repeats a part of make test-all that the quick suite cannot run.
+		{
+			name:    "smoke-conformance",
+			about:   "Short conformance on PostgreSQL and MariaDB",
+			group:   groupSmoke,
+			command: `scripts/test postgres,mysql -short -run '` + conformance + `' ./storage/postgres ./storage/mysql $FLAGS`,
+		},
+		{
+			name:     "smoke-sdks",
+			about:    "A few scenarios of each SDK",
+			group:    groupSmoke,
+			parallel: 32,
+			command: `scripts/test sqlite,postgres \
+				-run 'TestConformance/./^(Enqueue|Outcomes|Payloads|FollowUps|Token|TransactionComplete)$' \
+				./test/sdk -sdk="$SDKS" $FLAGS`,
+		},
+		{
+			name:  "smoke-race",
+			about: "The concurrent packages, with the race detector",
+			group: groupSmoke,
+			command: `scripts/test sqlite -race ./server/internal/broker/{batch,dispatch,lease} ./storage/internal/core \
+				github.com/queuebox/queuebox/client/go $FLAGS`,
+		},
+		{
+			name:    "smoke-mongodb",
+			about:   "Claims, settlements and the fence on MongoDB",
+			group:   groupSmoke,
+			command: `scripts/test mongodb -short -run 'TestSuite/Messages/settable/(claims|settlements|fences|ordering)' ./storage/mongodb $FLAGS`,
+		},
+		{
+			name:     "smoke-e2e",
+			about:    "The short end-to-end tests on PostgreSQL",
+			group:    groupSmoke,
+			parallel: perCore(2),
+			command:  `scripts/test postgres -short ./test/e2e $FLAGS`,
+		},
+
 		{
 			name:     "sqlserver",
 			about:    "SQL Server, on QUEUEBOX_TEST_MSSQL or with Compose",
@@ -305,54 +327,6 @@ func table() []suite {
 			command: `make smoke-sqlserver
 				scripts/test mssql -race -timeout=100m -skip '^TestPreflight(AsDatabaseOwner)?$' \
 				./storage/mssql/... ./test/e2e ./test/stress ./test/client/clienttx ./cmd/queuebox-server $FLAGS`,
-		},
-		{
-			name:    "readme",
-			about:   "make test, as the README runs it",
-			command: `make test`,
-		},
-		{
-			name:    "check",
-			about:   "make check",
-			command: `make check`,
-		},
-		{
-			name:  "demo",
-			about: "make demo, with its optional Python worker",
-			command: `scripts/install-sdk python "$PWD/.tools/python"
-				QUEUEBOX_DEMO_PYTHON=$PWD/.tools/python/venv/bin/python QUEUEBOX_DEMO_REQUIRE_PYTHON=1 make demo`,
-		},
-		{
-			name:     "smoke-frameworks",
-			about:    "One framework page per language",
-			parallel: 32,
-			command: `scripts/test sqlite,postgres -run 'TestFrameworks/^(django|node|spring|go)$/^(default|drizzle|boot4|gorm)$/Failures' \
-				./test/sdk -sdk="$SDKS" $FLAGS`,
-		},
-		{
-			name:     "smoke-sdks",
-			about:    "A few scenarios of each SDK",
-			parallel: 32,
-			command: `scripts/test sqlite,postgres \
-				-run 'TestConformance/./^(Enqueue|Outcomes|Payloads|FollowUps|Token|TransactionComplete)$' \
-				./test/sdk -sdk="$SDKS" $FLAGS`,
-		},
-		{
-			name:     "smoke-relay",
-			about:    "Messages from and to each broker",
-			parallel: 8,
-			command:  `scripts/test sqlite,postgres -run 'BodyAndHeadersArrive|RedeliveredEventsAreStoredOnce' ./test/relay -relay $FLAGS`,
-		},
-		{
-			name:  "smoke-mongodb",
-			about: "A short part of the MongoDB tests",
-			command: `scripts/test mongodb -short -run 'TestSuite/Messages/settable/(claims|settlements|fences|ordering)' ./storage/mongodb $FLAGS
-				scripts/test mongodb -run TestMessageLifecycle ./test/e2e $FLAGS`,
-		},
-		{
-			name:    "smoke-console",
-			about:   "A few of the browser tests",
-			command: `scripts/test sqlite,postgres ./test/console -console -console.run='pause, resume|timeline|sign-in' $FLAGS`,
 		},
 	}
 }

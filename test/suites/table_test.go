@@ -96,7 +96,7 @@ func TestEverySuiteHasAJobAndIsDocumented(t *testing.T) {
 	require.NoError(t, yaml.Unmarshal([]byte(read(t, ".github/workflows/ci.yml")), &workflow))
 	all := names(group(t, groupAll))
 	jobs := workflow.Jobs["ci"].Strategy.Matrix["suite"]
-	require.ElementsMatch(t, append(all, "check", "demo", "readme"), append(jobs, sqlServerBranches))
+	require.ElementsMatch(t, all, append(jobs, sqlServerBranches))
 	page := read(t, "docs/internals/testing.md")
 	for _, name := range all {
 		assert.Regexp(t, "(?m)^\\| [^|]*`"+name+"`", page, "the table of suites lacks a row")
@@ -114,8 +114,10 @@ func TestMentionedSuitesExist(t *testing.T) {
 }
 
 func TestCIRunsTheReadmeCommands(t *testing.T) {
-	require.Subset(t, names(group(t, "ci")), []string{"readme", "demo", "check"})
-	require.Equal(t, "make test", group(t, "readme")[0].command)
+	script := read(t, "../../.ci/run")
+	for _, command := range []string{"make demo", "make test", "make check", "make test SUITE=" + groupSmoke} {
+		require.Contains(t, script, "step "+command+"\n")
+	}
 }
 
 func TestHelpFitsOnOneScreen(t *testing.T) {

@@ -65,9 +65,13 @@ func noteMissing(component string) error {
 }
 
 // Program returns the path of the named executable, or calls [Missing]. It searches PATH and then
-// /usr/sbin, where Debian installs servers.
+// /usr/sbin, where Debian installs servers. Under "go test -short" it skips the test instead, so that
+// the quick suite runs the same tests on every machine.
 func Program(tb testing.TB, name string) string {
 	tb.Helper()
+	if name != "bash" { // the quick suite is itself a bash script
+		Slow(tb, "runs "+name)
+	}
 	for _, candidate := range []string{name, "/usr/sbin/" + name} {
 		if path, err := exec.LookPath(candidate); err == nil {
 			return path

@@ -17,6 +17,7 @@ func (recorder) Fatalf(string, ...any) { panic("fail") }
 func (recorder) Skipf(string, ...any)  { panic("skip") }
 
 func TestMissingProgramFailsOnlyIfRequired(t *testing.T) {
+	need.Slow(t, "need.Program skips under -short")
 	t.Setenv(need.EnvMissing, "")
 	for required, want := range map[string]string{
 		"":                "skip",

@@ -1,12 +1,16 @@
 // Command testreport reads "go test -json" output on standard input. It prints one line per
 // package and the output of failed tests, followed by a summary of skipped and failed tests. It
 // exits with status 1 if anything failed or no test passed.
+//
+// With -brief, the summary counts the skipped tests instead of listing their reasons. -omitted gives
+// the number of packages that the run left out.
 package main
 
 import (
 	"bufio"
 	"cmp"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"maps"
@@ -17,9 +21,18 @@ import (
 )
 
 func main() {
-	if !run(os.Stdin, os.Stdout) {
+	var o options
+	flag.BoolVar(&o.brief, "brief", false, "count the skipped tests instead of listing their reasons")
+	flag.IntVar(&o.omitted, "omitted", 0, "the number of packages that the run left out")
+	flag.Parse()
+	if !run(os.Stdin, os.Stdout, o) {
 		os.Exit(1)
 	}
+}
+
+type options struct {
+	brief   bool
+	omitted int
 }
 
 // event is one line of input; see "go doc test2json".
@@ -43,7 +56,7 @@ var (
 )
 
 // run writes the report and returns whether the test run succeeded.
-func run(in io.Reader, out io.Writer) bool {
+func run(in io.Reader, out io.Writer, o options) bool {
 	r := &report{out: out, running: map[string]map[string][]string{}, skipped: map[string][]string{}}
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 16<<20)
@@ -57,7 +70,12 @@ func run(in io.Reader, out io.Writer) bool {
 	if err := lines.Err(); err != nil {
 		r.failed = append(r.failed, "read test output: "+err.Error())
 	}
-	r.summarize()
+	if o.brief {
+		r.countSkips(o.omitted)
+	} else {
+		r.listSkips()
+	}
+	r.conclude()
 	return len(r.failed) == 0 && r.passed > 0
 }
 
@@ -128,14 +146,20 @@ func skipReason(output []string) string {
 	return cmp.Or(reason, "no reason given")
 }
 
-func (r *report) summarize() {
+func (r *report) countSkips(omittedPackages int) {
+	skipped := 0
+	for _, tests := range r.skipped {
+		skipped += len(tests)
+	}
+	r.printf("\nLeft to other suites (see make suites): %d tests and %d packages\n", skipped, omittedPackages)
+}
+
+func (r *report) listSkips() {
 	if len(r.skipped) > 0 {
 		r.printf("\nSkipped tests, by reason:\n")
 	}
-	skipped := 0
 	for _, reason := range slices.Sorted(maps.Keys(r.skipped)) {
 		n := len(r.skipped[reason])
-		skipped += n
 		packages := slices.Compact(slices.Sorted(slices.Values(r.skipped[reason])))
 		where := strings.Join(packages, ", ")
 		if len(packages) > 3 {
@@ -143,8 +167,15 @@ func (r *report) summarize() {
 		}
 		r.printf("%5d  %s (%s)\n", n, reason, where)
 	}
-	r.printf("\n%d tests passed, %d skipped\n", r.passed, skipped)
-	if len(r.failed) > 0 {
+}
+
+func (r *report) conclude() {
+	switch {
+	case len(r.failed) > 0:
 		r.printf("\nFailures (full output above):\n  %s\n", strings.Join(r.failed, "\n  "))
+	case r.passed == 0:
+		r.printf("No test ran\n")
+	default:
+		r.printf("%d tests passed\n", r.passed)
 	}
 }

@@ -40,10 +40,26 @@ func TestReport(t *testing.T) {
 			}
 			events, _ := cmd.CombinedOutput()
 			var out strings.Builder
-			require.Equal(t, tc.ok, run(bytes.NewReader(events), &out))
+			require.Equal(t, tc.ok, run(bytes.NewReader(events), &out, options{}))
 			require.Regexp(t, tc.want, out.String())
 			require.NotContains(t, out.String(), "quiet")
 		})
 	}
-	require.False(t, run(strings.NewReader(""), t.Output()), "a run without tests must fail")
+	require.False(t, run(strings.NewReader(""), t.Output(), options{}), "a run without tests must fail")
+}
+
+func TestBriefReportEndsWithACountAndTheVerdict(t *testing.T) {
+	const events = `{"Action":"pass","Package":"p","Test":"A"}
+{"Action":"pass","Package":"p","Test":"B"}
+{"Action":"skip","Package":"p","Test":"C"}
+{"Action":"skip","Package":"p","Test":"D"}
+`
+	brief := options{brief: true, omitted: 3}
+	var out strings.Builder
+	require.True(t, run(strings.NewReader(events), &out, brief))
+	require.Equal(t, "\nLeft to other suites (see make suites): 2 tests and 3 packages\n2 tests passed\n", out.String())
+
+	out.Reset()
+	require.False(t, run(strings.NewReader(events+`{"Action":"fail","Package":"p"}`), &out, brief))
+	require.NotContains(t, out.String(), "passed")
 }
