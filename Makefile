@@ -108,6 +108,7 @@ check: linter ## Check generated files, compatibility and lint.
 	@scripts/step 'buf format' scripts/buf format --diff --exit-code
 	@scripts/step 'buf breaking' scripts/check-breaking
 	@scripts/step 'go mod tidy' $(EACH) $(GO) mod tidy -diff
+	@scripts/step 'import rules and documentation' scripts/test sqlite -short ./test/deps ./test/docs
 	@scripts/step 'golangci-lint' $(EACH) $(LINTER) run ./...
 
 generate: ## Regenerate the stubs, reference pages and OpenAPI.

@@ -25,7 +25,9 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - run: make -k demo test check
+      - run: scripts/install-sdk python "$PWD/.tools/python"
+      - run: QUEUEBOX_DEMO_PYTHON="$PWD/.tools/python/venv/bin/python" QUEUEBOX_DEMO_REQUIRE_PYTHON=1 make demo
+      - run: make -k test check
 
   # Each suite of make test-all.
   ci:

@@ -229,9 +229,17 @@ func TestLibrariesExcludeTestCode(t *testing.T) {
 		ours("test"), ours("storage/storagetest"), "github.com/stretchr/testify", "pgregory.net/rapid")
 }
 
-// It reads the source, because go list would download the other queues.
-func TestComparisonBenchmarkUsesOnlyThePublicAPI(t *testing.T) {
-	err := filepath.WalkDir("../../bench/cmd/queuebox-bench", func(name string, _ fs.DirEntry, err error) error {
+// The comparison benchmark must use only the public API. The test reads the source, because go list
+// would download the dependencies of these modules.
+func TestOtherModulesImportNoServerOrTestCode(t *testing.T) {
+	for _, dir := range []string{"bench/cmd/queuebox-bench", "client/go/gormtx"} {
+		requireNoImport(t, dir, ours("server"), ours("storage"), ours("internal"), ours("test"), "github.com/stretchr/testify", "pgregory.net/rapid")
+	}
+}
+
+func requireNoImport(t *testing.T, dir string, trees ...string) {
+	t.Helper()
+	err := filepath.WalkDir("../../"+dir, func(name string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
 			return err
 		}
@@ -239,7 +247,7 @@ func TestComparisonBenchmarkUsesOnlyThePublicAPI(t *testing.T) {
 		require.NoError(t, err)
 		for _, spec := range file.Imports {
 			imported := strings.Trim(spec.Path.Value, `"`)
-			require.False(t, within(imported, ours("server"), ours("storage"), ours("internal")), "%s imports %s", name, imported)
+			require.False(t, within(imported, trees...), "%s imports %s", name, imported)
 		}
 		return nil
 	})

@@ -319,6 +319,13 @@ func table() []suite {
 			parallel: perCore(2),
 			command:  `scripts/test postgres -short ./test/e2e $FLAGS`,
 		},
+		{
+			name:  "smoke-offline",
+			about: "The backends' tests without a server, and the test tools",
+			group: groupSmoke,
+			command: `scripts/test sqlite -short ./storage/{postgres,mysql,mongodb,storagetest} $FLAGS
+				scripts/test sqlite ./test/suites ./test/testutil/{need,testreport} $FLAGS`,
+		},
 
 		{
 			name:     "sqlserver",

@@ -129,3 +129,12 @@ func TestHelpFitsOnOneScreen(t *testing.T) {
 		assert.LessOrEqual(t, len(line), 80, line)
 	}
 }
+
+func TestQuickSuiteNamesExistingTests(t *testing.T) {
+	t.Chdir("../..")
+	list := regexp.MustCompile(`five_calls='\^Test\((.+)\)`).FindStringSubmatch(read(t, "scripts/quick-test"))[1]
+	tests := grep(t, "-h", "^func Test", "test/e2e")
+	for name := range strings.SplitSeq(list, "|") {
+		assert.Contains(t, tests, "func Test"+name+"(")
+	}
+}
