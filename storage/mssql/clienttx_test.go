@@ -39,7 +39,10 @@ func (d *database) clientSessions() *storagetest.ClientSessions {
 			require.NoError(t, err)
 			return &clientSession{conn: conn, tx: tx}
 		},
-		Exec: func(t require.TestingT, text string) { d.exec(t, text) },
+		Autocommit: func(_ require.TestingT, text string, args ...any) error {
+			_, err := d.db.ExecContext(context.Background(), text, args...)
+			return err
+		},
 		// Deadlock or snapshot update conflict.
 		Conflict: func(err error) bool { return is(err, 1205, 3960) },
 		// Constraint violations, truncation, failed conversions, invalid JSON and errors raised by

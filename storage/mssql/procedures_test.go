@@ -95,9 +95,10 @@ func TestE12ProceduresParse(t *testing.T) {
 				switch s := s.(type) {
 				case *ast.ExecuteStatement:
 					require.Regexp(t, `^EXEC queuebox\.\w+ `, tr.source(s), "a stray word was parsed as a procedure call")
-				case *ast.MergeStatement, *ast.TruncateTableStatement, *ast.BeginTransactionStatement, *ast.CommitTransactionStatement,
-					*ast.RollbackTransactionStatement:
+				case *ast.MergeStatement, *ast.TruncateTableStatement, *ast.RollbackTransactionStatement:
 					t.Errorf("%s is not allowed in a client transaction", kind(s))
+				case *ast.BeginTransactionStatement, *ast.CommitTransactionStatement:
+					require.Equal(t, "mark_settlement", name, "%s is not allowed in a client transaction", kind(s))
 				}
 			}
 		})

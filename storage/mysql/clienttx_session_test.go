@@ -75,11 +75,11 @@ func (d *database) clientSessions(t testing.TB) *storagetest.ClientSessions {
 			}
 			return &clientSession{conn: conn}
 		},
-		Exec: func(t require.TestingT, text string) {
+		Autocommit: func(t require.TestingT, text string, args ...any) error {
 			conn := d.clientConn(t, db)
 			defer func() { _ = conn.Close() }()
-			_, err := conn.ExecContext(context.Background(), text)
-			require.NoError(t, err)
+			_, err := conn.ExecContext(context.Background(), text, args...)
+			return err
 		},
 		// Deadlock, lock timeout or MariaDB snapshot conflict.
 		Conflict:  func(err error) bool { return number(err, 1213, 1205, 1020) },

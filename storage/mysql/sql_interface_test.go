@@ -161,6 +161,8 @@ func TestE12ProceduresIgnoreSessionSettings(t *testing.T) {
 	claimed := ingestAndClaim(t, d.store, q)
 	require.Len(t, claimed, 1)
 	require.Equal(t, `ü\`, claimed[0].Message.OrderingKey)
+	_, err = app.Query("BEGIN")
+	require.NoError(t, err)
 	_, err = app.Query("CALL queuebox_complete('q', ?, ?, NULL)", wireid.Message(claimed[0].Message.Ref), wireid.Token(claimed[0].Token))
 	require.NoError(t, err)
 	app.Kill()
@@ -186,7 +188,10 @@ func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
 	db := sql.OpenDB(connector)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	run := func(text string, args ...any) error {
-		_, err := db.ExecContext(t.Context(), strings.ReplaceAll(text, "@.", d.name+"."), args...)
+		tx, err := db.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		_, err = tx.ExecContext(t.Context(), strings.ReplaceAll(text, "@.", d.name+"."), args...)
+		require.NoError(t, tx.Commit())
 		return err
 	}
 

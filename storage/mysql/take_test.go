@@ -44,7 +44,10 @@ func TestCF2_TakeEncodesTheClaim(t *testing.T) {
 		for range 22 {
 			columns = append(columns, new(any))
 		}
-		require.NoError(t, db.QueryRowContext(t.Context(), clientStatement(t, d.store, q, storage.TransactionTake), "w", 600_000).Scan(columns...))
+		tx, err := db.BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+		require.NoError(t, err)
+		require.NoError(t, tx.QueryRowContext(t.Context(), clientStatement(t, d.store, q, storage.TransactionTake), "w", 600_000).Scan(columns...))
+		require.NoError(t, tx.Commit())
 		_, err = wireid.ParseToken(token)
 		require.NoError(t, err)
 		want, got = append(want, wireid.Message(item.Ref)), append(got, id)
@@ -62,7 +65,7 @@ func TestCF2_TakePrefersPriorityAmongDueMessages(t *testing.T) {
 	_, err = d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: messages})
 	require.NoError(t, err)
 	d.exec(t, "UPDATE message SET ready_time = ready_time - INTERVAL 2 HOUR WHERE neg_priority > -9")
-	d.exec(t, "CALL queuebox_take('q', 'w', 1000)")
+	d.commitTake(t)
 	require.Equal(t, []string{"-5"}, d.lines(t, "SELECT neg_priority FROM message WHERE state = 1"))
 }
 
@@ -74,9 +77,30 @@ func TestCF2_G3_TakeLeavesTheExpiredLeaseOfAMember(t *testing.T) {
 	_, err = d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, GroupKey: "g"}, {QueueID: q.ID}}})
 	require.NoError(t, err)
 	for range 2 {
-		d.exec(t, "CALL queuebox_take('q', 'w', 600000)")
-		d.exec(t, "CALL queuebox_take('q', 'w', 600000)")
+		d.commitTake(t)
+		d.commitTake(t)
 		d.exec(t, "UPDATE message SET lease_end = claim_time")
 	}
 	require.Equal(t, []string{"1", "2"}, d.lines(t, "SELECT attempt FROM message ORDER BY group_key IS NULL"))
+}
+
+const takeCall = "CALL queuebox_take('q', 'w', 600000)"
+
+func (d *database) commitTake(t *testing.T) {
+	t.Helper()
+	app := d.clientSessions(t).Begin(t, "READ COMMITTED")
+	_, err := app.Query(takeCall)
+	require.NoError(t, err)
+	require.NoError(t, app.Commit())
+}
+
+// The row lock would end with its statement, so two callers could take the same message.
+func TestTake_RefusesAutocommit(t *testing.T) {
+	d := newDatabase(t, false)
+	q := queue(t, d.store, "q")
+	_, err := d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID}}})
+	require.NoError(t, err)
+	err = d.clientSessions(t).Autocommit(t, takeCall)
+	requireErrorCode(t, err, 31003, "25000", "queuebox: no_transaction")
+	require.Equal(t, []string{"0"}, d.lines(t, "SELECT attempt FROM message"))
 }

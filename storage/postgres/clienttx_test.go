@@ -38,11 +38,11 @@ func (d *database) clientSessions() *storagetest.ClientSessions {
 			require.NoError(t, err)
 			return &clientSession{conn: conn, tx: tx}
 		},
-		Exec: func(t require.TestingT, sql string) {
+		Autocommit: func(_ require.TestingT, text string, args ...any) error {
 			d.mu.Lock()
 			defer d.mu.Unlock()
-			_, err := d.conn.Exec(context.Background(), sql)
-			require.NoError(t, err)
+			_, err := d.conn.Exec(context.Background(), text, args...)
+			return err
 		},
 		Conflict:  func(err error) bool { return sqlstate(err, "40001", "40P01") },
 		ClaimLost: func(err error) bool { return sqlstate(err, "QB001") },

@@ -36,11 +36,11 @@ func clientSessions(path string) *storagetest.ClientSessions {
 			require.NoError(t, err)
 			return &clientSession{db: db, conn: conn}
 		},
-		Exec: func(t require.TestingT, text string) {
+		Autocommit: func(t require.TestingT, text string, args ...any) error {
 			db := open(t)
-			_, err := db.ExecContext(context.Background(), text)
-			require.NoError(t, err)
+			_, err := db.ExecContext(context.Background(), text, args...)
 			require.NoError(t, db.Close())
+			return err
 		},
 		Conflict: func(err error) bool { return code(err) == 5 || code(err) == 6 },
 		// Both are SQLITE_CONSTRAINT, so only the text tells them apart.

@@ -95,8 +95,8 @@ type ClientSessions struct {
 	Levels []string
 	// Begin starts a read-write transaction on a new session.
 	Begin func(t require.TestingT, level string) ClientSession
-	// Exec runs a statement outside any transaction, for example to create a test table.
-	Exec func(t require.TestingT, sql string)
+	// Autocommit runs a statement outside any transaction.
+	Autocommit func(t require.TestingT, sql string, args ...any) error
 	// Conflict reports whether err requires retrying the whole transaction.
 	Conflict func(err error) bool
 	// Refused reports whether err means that the database rejected an invalid argument to a SQL
@@ -104,6 +104,11 @@ type ClientSessions struct {
 	Refused func(err error) bool
 	// ClaimLost reports whether err has the code with which the SQL interface reports a lost claim.
 	ClaimLost func(err error) bool
+}
+
+// Exec runs a statement that must succeed, for example to create a test table.
+func (c *ClientSessions) Exec(t require.TestingT, sql string) {
+	require.NoError(t, c.Autocommit(t, sql))
 }
 
 // EnqueueTx is a client transaction that enqueues messages.

@@ -29,6 +29,8 @@ func sqlInterfaceTests() []testCase {
 		{name: "E12_DB4_failure_of_a_replaced_version_cancels_it", clocks: settable, run: interfaceSettlesReplaced},
 		{name: "E12_S1_S2_lost_claim_raises_an_error", clocks: settable, run: interfaceClaimLost},
 		{name: "E12_settling_names_the_invalid_argument", clocks: settable, run: interfaceSettleInvalid},
+		{name: "E12_autocommit_settlement_is_atomic_or_refused", clocks: settable, run: autocommitSettles},
+		{name: "E12_autocommit_enqueue_commits", clocks: settable, run: autocommitEnqueues},
 	}
 }
 

@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -126,6 +127,26 @@ func TestD4AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
 	})
 }
 
+// commitStatement runs a statement in a transaction of its own, and returns the number of result rows.
+func commitStatement(t *testing.T, db *sql.DB, statement string, args ...any) (n int, _ error) {
+	t.Helper()
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback() }()
+	rows, err := tx.QueryContext(t.Context(), statement, args...)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = rows.Close() }()
+	for rows.Next() {
+		n++
+	}
+	if err := errors.Join(rows.Err(), rows.Close()); err != nil {
+		return 0, err
+	}
+	return n, tx.Commit()
+}
+
 // SQLite accepts invalid UTF-8 from a client transaction, SQL Server's driver replaces it, and the
 // other engines reject it. In every case later messages must be delivered and the API must return valid text.
 func TestE12InvalidUTF8(t *testing.T) {
@@ -140,7 +161,9 @@ func TestE12InvalidUTF8(t *testing.T) {
 			{id[:5] + "!" + id[6:], token}, {id, token[:5] + "u" + token[6:]}, {id + "0", token}, {strings.ToUpper(id), token}, {token, id}, {"", ""},
 		} {
 			require.Empty(t, Rows(t, conn, st["outcome"].GetSql(), bad[0], bad[1]))
-			require.Empty(t, Rows(t, conn, st["complete"].GetSql(), bad[0], bad[1], nil), "%q must not match a claim", bad)
+			matched, err := commitStatement(t, conn, st["complete"].GetSql(), bad[0], bad[1], nil)
+			require.NoError(t, err)
+			require.Zero(t, matched, "%q must not match a claim", bad)
 		}
 		const invalidUTF8 = "a\xff\xfe"
 		rows := [][]any{{"settle", id, token, "code " + invalidUTF8, "error " + invalidUTF8}}
@@ -157,11 +180,11 @@ func TestE12InvalidUTF8(t *testing.T) {
 			if row[0] == "settle" {
 				statement = st["dead_letter"].GetSql()
 			}
-			_, err := conn.ExecContext(t.Context(), statement, row[1:]...)
+			_, err := commitStatement(t, conn, statement, row[1:]...)
 			require.Equal(t, db.Name != EngineSQLite && db.Name != EngineMSSQL, err != nil, "%q: %v", row, err)
 			if err != nil {
 				// Send what SQL Server's driver sends, so that the same checks follow.
-				_, err = conn.ExecContext(t.Context(), statement, replaceInvalidUTF8(row[1:])...)
+				_, err = commitStatement(t, conn, statement, replaceInvalidUTF8(row[1:])...)
 				require.NoError(t, err)
 			}
 		}

@@ -578,7 +578,8 @@ END;
 --
 -- The procedure inserts into the marked table before it updates the message, in case the client
 -- commits after an error. An extra row in that table is harmless, but a message missing from it
--- would never be finished.
+-- would never be finished. The procedure's own transaction makes the two writes atomic in autocommit
+-- mode. Inside the caller's transaction, it only raises and lowers @@TRANCOUNT.
 --
 -- Indexes: primary keys.
 -- +goose StatementBegin
@@ -613,6 +614,7 @@ BEGIN
     EXEC queuebox.reject @problem;
     SELECT @queue_id = g.queue_id FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @name;
     SET @id = @position / 2;
+    BEGIN TRANSACTION;
     IF @decoded_queue = @queue_id
         SELECT @state = m.state, @row_token = m.token, @lease_end = m.lease_end, @attempt = m.attempt, @max_attempts = m.max_attempts,
             @expire_time = m.expire_time, @cancel = m.cancel_requested, @replaced = m.replaced, @key_id = m.key_id,
@@ -684,6 +686,7 @@ BEGIN
         WHERE id = @id AND queue_id = @queue_id AND state = 1 AND token = @token AND lease_end > @now;
         SET @marked = @@ROWCOUNT;
     END;
+    COMMIT TRANSACTION;
     IF @raise = 1 AND @marked = 0
     BEGIN;
         THROW 51001, N'queuebox: claim_lost: roll back the transaction', 1;

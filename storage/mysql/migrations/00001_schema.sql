@@ -515,7 +515,8 @@ END
 --
 -- The procedure inserts into the marked table before it updates the message, in case the client
 -- commits after an error. An extra row in that table is harmless, but a message missing from it
--- would never be finished.
+-- would never be finished. The procedure refuses autocommit mode, in which a replica could remove the
+-- row between those two statements. In a trigger, both are part of the triggering statement.
 --
 -- Indexes: primary keys.
 DROP PROCEDURE IF EXISTS queuebox_mark;
@@ -554,6 +555,7 @@ BEGIN
     DECLARE v_cut INT DEFAULT 2000;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_state = NULL;
 
+    CALL queuebox_check_transaction();
     CALL queuebox_reject(CASE
         WHEN p_raise AND COALESCE(p_queue, '') = '' THEN 'queue_is_empty: pass the name of a queue'
         WHEN p_raise AND p_delay_ms NOT BETWEEN 0 AND 315360000000 THEN 'delay_out_of_range: delay_ms must be between 0 and 10 years'
@@ -1068,6 +1070,7 @@ BEGIN
         ) AS c ORDER BY c.neg_priority, c.ready_time, c.id;
     DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;
 
+    CALL queuebox_check_transaction();
     SELECT q.queue_id, q.paused, q.max_in_flight > 0 OR q.max_claims_per_second > 0, q.max_attempt_us, q.max_attempts
         INTO v_queue_id, v_paused, v_limited, v_max_attempt_us, v_max_attempts FROM queue AS q WHERE q.name = p_queue;
     IF v_queue_id IS NULL THEN

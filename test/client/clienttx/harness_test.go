@@ -393,8 +393,11 @@ func onServer(t *testing.T, store storage.Store, connector, other driver.Connect
 	t.Cleanup(func() { require.NoError(t, direct.Close()) })
 	w.exec = func(t *testing.T, text string) {
 		t.Helper()
-		_, err := direct.ExecContext(t.Context(), text)
+		tx, err := direct.BeginTx(t.Context(), nil)
 		require.NoError(t, err)
+		_, err = tx.ExecContext(t.Context(), text)
+		require.NoError(t, err)
+		require.NoError(t, tx.Commit())
 	}
 	w.hold = func(t *testing.T, text string) func() {
 		t.Helper()
