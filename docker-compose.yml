@@ -133,7 +133,7 @@ services:
         condition: service_completed_successfully
 
   # The SQL Server image creates no database, so this one-shot service does.
-  # READ_COMMITTED_SNAPSHOT keeps readers from blocking; see docs/reference/sqlserver.md.
+  # QueueBox requires row versioning; see docs/reference/sqlserver.md.
   sqlserver-database:
     image: mcr.microsoft.com/mssql/server:2022-latest
     profiles: [sqlserver]
@@ -145,7 +145,7 @@ services:
         /opt/mssql-tools18/bin/sqlcmd -C -S sqlserver -U sa -P "$$MSSQL_SA_PASSWORD" -b -Q
         "IF DB_ID(N'queuebox') IS NULL BEGIN
         CREATE DATABASE queuebox;
-        ALTER DATABASE queuebox SET READ_COMMITTED_SNAPSHOT ON;
+        ALTER DATABASE queuebox SET ALLOW_SNAPSHOT_ISOLATION ON;
         END"
     depends_on:
       sqlserver:

@@ -127,7 +127,7 @@ func TestComposeFile(t *testing.T) {
 		require.Equal(t, want, strings.TrimSpace(read(t, file)), service)
 		require.NoError(t, backends.Check(want), service)
 	}
-	require.Contains(t, c.Services["sqlserver-database"].Command[0], "CREATE DATABASE queuebox")
+	require.Contains(t, c.Services["sqlserver-database"].Command[0], "CREATE DATABASE queuebox; ALTER DATABASE queuebox SET ALLOW_SNAPSHOT_ISOLATION ON;")
 	require.Equal(t, mssql["MSSQL_SA_PASSWORD"], env(c, "sqlserver-database")["MSSQL_SA_PASSWORD"])
 }
 

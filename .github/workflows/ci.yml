@@ -176,7 +176,7 @@ jobs:
       - run: go test -race -count=1 -timeout=40m -run '/mysql' ./test/e2e
       - run: go test -count=1 -timeout=20m -v -run 'TestStress/mysql' ./test/stress -stress=2m
 
-  # The same tests on SQL Server, without row versioning (the default) and with
+  # The same tests on SQL Server, with ALLOW_SNAPSHOT_ISOLATION alone and together with
   # READ_COMMITTED_SNAPSHOT (the Azure SQL default). SQL Server 2025 adds optimized locking to the
   # latter, as Azure SQL Database does. A short first stage prints a report.
   sqlserver:

@@ -19,7 +19,8 @@ type serverInfo struct {
 	compatibility int
 	delayed       int // delayed_durability: 0 disabled, 1 allowed, 2 forced
 	readOnly      bool
-	options       int // @@OPTIONS
+	options       int  // @@OPTIONS
+	rowVersioning bool // ALLOW_SNAPSHOT_ISOLATION or READ_COMMITTED_SNAPSHOT is on
 }
 
 // EngineEdition values of Azure SQL and Microsoft Fabric. These editions always have the latest
@@ -59,7 +60,8 @@ func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
 		return s, err
 	}
 	defer func() { _ = conn.Close() }()
-	err = queryRow(ctx, conn, checkSQL("server"), &s.edition, &s.product, &s.version, &s.compatibility, &s.delayed, &s.readOnly, &s.options)
+	err = queryRow(ctx, conn, checkSQL("server"),
+		&s.edition, &s.product, &s.version, &s.compatibility, &s.delayed, &s.readOnly, &s.options, &s.rowVersioning)
 	if s.version == "Babelfish" {
 		return s, errBabelfish
 	}
@@ -70,7 +72,7 @@ func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
 func (s serverInfo) thirdParty() bool { return !strings.HasPrefix(s.version, "Microsoft") }
 
 // checkServer returns a fault for each version or setting under which QueueBox cannot keep its
-// guarantees. It ignores READ_COMMITTED_SNAPSHOT, because the statements use explicit lock hints.
+// guarantees.
 func checkServer(s serverInfo) (faults doctor.Startup) {
 	if !s.thirdParty() && s.tooOld() {
 		faults.Add(doctor.Version, "SQL Server version "+s.product+" is not supported",
@@ -82,6 +84,10 @@ func checkServer(s serverInfo) (faults doctor.Startup) {
 	}
 	if s.readOnly {
 		faults.Add(doctor.Writability, "the database is read-only", "connect to the primary, not a secondary replica", "")
+	}
+	if !s.rowVersioning {
+		faults.Add(doctor.Settings, "row versioning is off, so one open transaction would block reads of every queue",
+			"turn on ALLOW_SNAPSHOT_ISOLATION in this database", "ALTER DATABASE CURRENT SET ALLOW_SNAPSHOT_ISOLATION ON;")
 	}
 	if s.options&optionsNeeded != optionsNeeded || s.options&optionsBad != 0 {
 		faults.Add(doctor.Settings, fmt.Sprintf("unsupported session options (@@OPTIONS is %d)", s.options),

@@ -43,6 +43,20 @@ func TestCheckServer(t *testing.T) {
 	require.ErrorIs(t, faults.Err(true), storage.ErrUnavailable)
 }
 
+func TestOpen_RequiresRowVersioning(t *testing.T) {
+	locking := goodServer
+	locking.rowVersioning = false
+	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
+		if strings.Contains(r.Text, "SERVERPROPERTY") {
+			return serverRow(locking)
+		}
+		return withStartupChecks(nil)(r)
+	})
+	_, err := Open(t.Context(), Config{URL: s.URL(), AllowUnsafeDurability: true})
+	require.ErrorContains(t, err, "ALTER DATABASE CURRENT SET ALLOW_SNAPSHOT_ISOLATION ON;")
+	require.Negative(t, index(s.Requests(), "ALTER DATABASE"), "the options are the administrator's to change")
+}
+
 func TestD9_DefaultSettingsAreDurable(t *testing.T) {
 	store, err := Open(t.Context(), Config{URL: faketds.Start(t, withStartupChecks(nil)).URL()})
 	require.NoError(t, err)

@@ -10,7 +10,8 @@ SELECT CAST(SERVERPROPERTY('EngineEdition') AS int) AS edition,
     CAST(d.compatibility_level AS int) AS compatibility,
     CAST(d.delayed_durability AS int) AS delayed_durability,
     CAST(CASE WHEN CAST(DATABASEPROPERTYEX(DB_NAME(), 'Updateability') AS nvarchar(128)) = N'READ_ONLY' THEN 1 ELSE 0 END AS bit) AS read_only,
-    @@OPTIONS AS options
+    @@OPTIONS AS options,
+    CAST(CASE WHEN d.snapshot_isolation_state = 1 OR d.is_read_committed_snapshot_on = 1 THEN 1 ELSE 0 END AS bit) AS row_versioning
 FROM sys.databases AS d
 WHERE d.name = DB_NAME()
 

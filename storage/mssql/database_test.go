@@ -41,8 +41,6 @@ type database struct {
 	clock  bool
 	store  storage.Store
 	db     *sql.DB
-	// reads is the isolation level at which the test inspects the database.
-	reads sql.IsolationLevel
 }
 
 func open(t testing.TB, c mssql.Config) storage.Store {
@@ -53,18 +51,11 @@ func open(t testing.TB, c mssql.Config) storage.Store {
 	return s
 }
 
-// newDatabase creates a migrated database that allows SNAPSHOT isolation, so that the test can read
-// locked rows. It skips the test if SQL Server is not available.
+// newDatabase migrates a new database and opens a store on it, each with its documented restricted
+// login. It skips the test if SQL Server is not available.
 func newDatabase(t testing.TB, clock bool) *database {
 	t.Helper()
 	source := testdb.MSSQL(t)
-	testdb.AllowSnapshots(t, source)
-	return migrated(t, source, clock, sql.LevelSnapshot)
-}
-
-// migrated migrates a database and opens a store on it, each with its documented restricted login.
-func migrated(t testing.TB, source string, clock bool, reads sql.IsolationLevel) *database {
-	t.Helper()
 	l, err := newLogins(source)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, l.drop()) })
@@ -72,7 +63,7 @@ func migrated(t testing.TB, source string, clock bool, reads sql.IsolationLevel)
 	_, _, err = mssql.Migrate(t.Context(), mssql.Config{URL: l.url("migrator")})
 	require.NoError(t, err)
 	require.NoError(t, l.grant())
-	d := &database{config: mssql.Config{URL: l.url("server")}, clock: clock, db: sessions(t, source), reads: reads}
+	d := &database{config: mssql.Config{URL: l.url("server")}, clock: clock, db: sessions(t, source)}
 	t.Cleanup(func() { _ = d.db.Close() })
 	if clock {
 		for _, text := range testClock {
@@ -112,7 +103,7 @@ func (d *database) exec(t require.TestingT, text string, args ...any) {
 // rows returns query results as text, with "NULL" for null.
 func (d *database) rows(t require.TestingT, text string, args ...any) []map[string]string {
 	ctx := context.Background()
-	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: d.reads})
+	tx, err := d.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSnapshot})
 	require.NoError(t, err)
 	defer func() { _ = tx.Rollback() }()
 	rows, err := tx.QueryContext(ctx, text, args...)

@@ -113,8 +113,7 @@ func TestF7_BatchRecordIsNotSkipped(t *testing.T) {
 	}
 }
 
-// Without row versioning, any other scan of the marks would wait for client transactions in every
-// queue.
+// A scan that waited for the marks would wait for client transactions in every queue.
 func TestE12_ListingSkipsOpenSettlements(t *testing.T) {
 	require.Contains(t, readFile(t, "ids_marked").tree.tables()[0].hints, "READPAST")
 }

@@ -74,7 +74,9 @@ func TestHarness_CreateDatabaseWaitsForModel(t *testing.T) {
 	_, _, err := testdb.CreateMSSQL(adminURL(t, s))
 	require.NoError(t, err)
 	require.EqualValues(t, 3, attempts.Load())
-	require.Empty(t, texts(s.Requests(), "ALTER "), "the database must keep the default settings")
+	altered := texts(s.Requests(), "ALTER ")
+	require.Len(t, altered, 1, "the database must keep its other settings")
+	require.Contains(t, altered[0], "ALLOW_SNAPSHOT_ISOLATION ON")
 }
 
 func TestHarness_CreatesNoDatabaseOnAzure(t *testing.T) {

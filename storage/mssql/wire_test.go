@@ -36,11 +36,12 @@ func withStartupChecks(fn func(r faketds.Request) faketds.Response) func(faketds
 
 var goodServer = serverInfo{
 	edition: 3, product: "15.0.4188.2", version: "Microsoft SQL Server 2019", compatibility: 150, options: optionsNeeded,
+	rowVersioning: true,
 }
 
 func serverRow(s serverInfo) faketds.Response {
-	return rows([]string{"edition", "product", "version", "compatibility", "delayed_durability", "read_only", "options"},
-		[]any{int32(s.edition), s.product, s.version, int32(s.compatibility), int32(s.delayed), s.readOnly, int32(s.options)})
+	return rows([]string{"edition", "product", "version", "compatibility", "delayed_durability", "read_only", "options", "row_versioning"},
+		[]any{int32(s.edition), s.product, s.version, int32(s.compatibility), int32(s.delayed), s.readOnly, int32(s.options), s.rowVersioning})
 }
 
 func rows(columns []string, rows ...[]any) faketds.Response {

@@ -163,9 +163,7 @@ var mssqlEngine = &Engine{
 			return nil, err
 		}
 		if !asClient {
-			// Most test databases have the default settings, and are inspected with locking reads.
-			connector.SessionInitSQL = `IF EXISTS (SELECT 1 FROM sys.databases WHERE name = DB_NAME() AND snapshot_isolation_state = 1)
-				SET TRANSACTION ISOLATION LEVEL SNAPSHOT`
+			connector.SessionInitSQL = "SET TRANSACTION ISOLATION LEVEL SNAPSHOT" // to inspect locked rows
 		}
 		return sql.OpenDB(connector), nil
 	},

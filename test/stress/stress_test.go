@@ -11,7 +11,6 @@ import (
 
 	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/need"
-	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 var length = flag.Duration("stress", 0, "how long TestStress repeats its run on each engine")
@@ -32,9 +31,6 @@ func TestStress(t *testing.T) {
 						s.progress = 1000
 					}
 					r, db := newRun(t, s), engine.NewDatabase(t)
-					if engine.Name == e2e.EngineMSSQL {
-						testdb.AllowSnapshots(t, db.URL) // the checker needs consistent reads
-					}
 					deadlocks -= countDeadlocks(t, engine, db.Open(t))
 					report(t, r.execute(db.URL))
 					deadlocks += countDeadlocks(t, engine, db.Open(t))

@@ -66,7 +66,11 @@ func (s *Startup) Err(allowUnsafe bool) error {
 		case Writability:
 			return &storage.CauseError{Err: storage.ErrReadOnly, Cause: f.Problem + "; " + f.Remedy}
 		default:
-			return errors.New(f.Problem + "; " + f.Remedy)
+			text := f.Problem + "; " + f.Remedy
+			if f.SQL != "" {
+				text += ": " + f.SQL
+			}
+			return errors.New(text)
 		}
 	}
 	if unsafe := s.Unsafe(); unsafe != "" && !allowUnsafe {

@@ -56,7 +56,7 @@
 // subquery. The lint in storage/mssql refuses one that does not. The mode says what happens to a
 // row that another transaction is inserting, changing or deleting:
 //
-//	snapshot     reads its last committed version, or waits if the database keeps no versions
+//	snapshot     reads its last committed version; may wait in a transaction, or without snapshot_read
 //	no_wait      like snapshot, but fails instead of waiting
 //	dirty        reads the change; use only for immutable columns, hints and rechecked results
 //	skip         omits it

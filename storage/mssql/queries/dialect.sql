@@ -115,7 +115,8 @@ WITH ({{with hints $access}}{{.}}, {{end}}INDEX ({{index_name $index}})){{snapsh
     "settlement_pk" "settlement_key"}}{{else}}{{$index}}{{end}}
 
 -- part: snapshot_read
--- Switches to SNAPSHOT isolation if the database allows it and no transaction is open.
+-- Switches to SNAPSHOT isolation if the database allows it and no transaction is open. A database
+-- that does not allow it has READ_COMMITTED_SNAPSHOT, because Open requires one of the two.
 IF @@TRANCOUNT = 0 AND EXISTS (SELECT 1 FROM sys.databases AS b WHERE b.name = DB_NAME() AND b.snapshot_isolation_state = 1)
     SET TRANSACTION ISOLATION LEVEL SNAPSHOT;
 

@@ -14,7 +14,7 @@ import (
 )
 
 // EnvMSSQLSnapshot, if set to "on", enables READ_COMMITTED_SNAPSHOT on test databases, as Azure SQL
-// does by default. Otherwise they have SQL Server's default, which is no row versioning.
+// does by default. They always allow SNAPSHOT isolation.
 const EnvMSSQLSnapshot = "QUEUEBOX_TEST_MSSQL_RCSI"
 
 // EnvMSSQLOptimizedLocking, if set to "on", enables optimized locking on test databases, as Azure
@@ -74,9 +74,10 @@ func CreateMSSQL(admin *url.URL) (database string, drop func() error, err error)
 	return u.String(), drop, nil
 }
 
-// mssqlSettings returns the batches that give a database the settings that the environment selects.
+// mssqlSettings returns the batches that give a database row versioning and the settings that the
+// environment selects.
 func mssqlSettings(name string) []string {
-	var batches []string
+	batches := []string{"ALTER DATABASE " + name + " SET ALLOW_SNAPSHOT_ISOLATION ON"}
 	if os.Getenv(EnvMSSQLSnapshot) == "on" {
 		batches = append(batches, "ALTER DATABASE "+name+" SET READ_COMMITTED_SNAPSHOT ON WITH ROLLBACK IMMEDIATE")
 	}
@@ -88,15 +89,6 @@ func mssqlSettings(name string) []string {
 				"THROW 50000, N'Optimized locking is still off.', 1;")
 	}
 	return batches
-}
-
-// AllowSnapshots enables SNAPSHOT isolation on a SQL Server database. A test needs it to read rows
-// that are locked, or several tables at one instant.
-func AllowSnapshots(t testing.TB, database string) {
-	t.Helper()
-	if err := ExecMSSQL(database, "ALTER DATABASE CURRENT SET ALLOW_SNAPSHOT_ISOLATION ON"); err != nil {
-		t.Fatalf("allow snapshot isolation: %v", err)
-	}
 }
 
 // ExecMSSQL runs an administrative batch on a new connection. It retries the batch for up to a
