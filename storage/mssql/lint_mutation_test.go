@@ -50,8 +50,7 @@ func TestLintDetectsStatementDefects_NoRace(t *testing.T) {
 		{"index of another table", "renew", "(message_id)", "(dead_id)", "has no index dead_id"},
 		{"seek reads the whole queue", "purge_history", "(settlement_key)", "(settlement_time)", "needs a value for settle_time"},
 		{"lock through a secondary index", "bulk_lock_dead", "(dead_id)", "(dead_queue)", "use the primary key"},
-		{"index filter not repeated", "claim_next", " AND m.stage = 1", "", "repeat the filter"},
-		{"filtered index forced", "key_status", "AS o WITH (NOLOCK)", "AS o WITH (NOLOCK, FORCESEEK, INDEX (message_head))", "a forced seek of the filtered index"},
+		{"filtered index forced", "key_status", "AS o WITH (NOLOCK)", "AS o WITH (NOLOCK, FORCESEEK, INDEX (message_head))", "a hint forces the filtered index"},
 		{"no index serves a lookup", "key_status", " AND o.waits_for < 3", "", "add the hints"},
 		{"collation conflict", "settle_dead", "CAST(j.error AS nvarchar(2000)) COLLATE Latin1_General_100_BIN2", "j.error", "j.error needs COLLATE"},
 		{"a subquery on the list", "message_delete", "ON m.id = j.id", "ON m.id = j.id WHERE m.id IN (SELECT x.id FROM queuebox.message AS x)", "by a scan"},
@@ -101,7 +100,7 @@ func TestLintDetectsSchemaDefects_NoRace(t *testing.T) {
 	require.Empty(t, markProblems(parseSchema(t, whole)), "the unmodified SQL must pass")
 	for _, c := range []struct{ what, old, broken, problem string }{
 		{"lock escalation", "ALTER TABLE queuebox.message SET (LOCK_ESCALATION = DISABLE);", "", "message: lock escalation"},
-		{"an index with page locks", "(queue_id, neg_priority, ready_time, id)\n    WHERE stage = 0 WITH (ALLOW_PAGE_LOCKS = OFF)", "(queue_id, neg_priority, ready_time, id)\n    WHERE stage = 0", "message_ready may lock pages"},
+		{"an index with page locks", "(queue_id, stage, neg_priority, ready_time, id) WITH (ALLOW_PAGE_LOCKS = OFF)", "(queue_id, stage, neg_priority, ready_time, id)", "message_ready may lock pages"},
 		{"a key with page locks", "PRIMARY KEY CLUSTERED (queue_id, name) WITH (ALLOW_PAGE_LOCKS = OFF)", "PRIMARY KEY CLUSTERED (queue_id, name)", "idempotency_key_name may lock pages"},
 		{"text key", "name                    varbinary(255) NOT NULL", "name                    nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL", "name is text"},
 		{"default collation", "worker_id         nvarchar(255) COLLATE Latin1_General_100_BIN2", "worker_id         nvarchar(255)", "worker_id has the collation"},

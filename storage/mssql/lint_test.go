@@ -300,7 +300,7 @@ func unique(l dbSchema, table string, conditions []ast.BooleanExpression) bool {
 }
 
 // literalColumns lists the columns that must be compared with literals rather than parameters, so
-// that SQL Server can use filtered indexes.
+// that SQL Server does not reuse the plan of one state or stage for another.
 var literalColumns = []string{"state", "stage"}
 
 func literalStates(f file, _ want, l dbSchema) []string {

@@ -128,8 +128,8 @@ func TestPlans_ListsNeverScan(t *testing.T) {
 			if strings.Contains(batches[name], "FORCESEEK") {
 				require.Contains(t, plan, "Index Seek(")
 			}
-			// These two take no locks, and leave the choice of a filtered index to the optimizer.
-			if strings.Contains(batches[name], "DECLARE @list ") && name != "key_status" && name != "quiet_queues" {
+			// key_status takes no locks, and leaves the choice of a filtered index to the optimizer.
+			if strings.Contains(batches[name], "DECLARE @list ") && name != "key_status" {
 				require.NotRegexp(t, `Scan\(OBJECT:\(\[\w+\]\.\[queuebox\]`, plan)
 			}
 		})

@@ -106,13 +106,8 @@ func lookupsSeek(f file, _ want, l dbSchema) []string {
 			report("the table has no index %s", name)
 			continue
 		}
-		if len(index.filter) > 0 && (a.lookup || slices.Contains(a.hints, "FORCESEEK")) {
-			report("a forced seek of the filtered index %s", name)
-		}
-		for _, condition := range index.filter {
-			if !slices.Contains(a.conditions, a.alias+"."+condition) {
-				report("repeat the filter of %s: %s", name, condition)
-			}
+		if len(index.filter) > 0 {
+			report("a hint forces the filtered index %s", name)
 		}
 		if !a.lookup {
 			continue

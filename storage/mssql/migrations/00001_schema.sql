@@ -201,15 +201,10 @@ CREATE TABLE queuebox.message (
     CONSTRAINT message_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
 ALTER TABLE queuebox.message SET (LOCK_ESCALATION = DISABLE);
--- Ready messages in claim order.
-CREATE INDEX message_ready ON queuebox.message (queue_id, neg_priority, ready_time, id)
-    WHERE stage = 0 WITH (ALLOW_PAGE_LOCKS = OFF);
--- Delayed messages by ready time.
-CREATE INDEX message_delayed ON queuebox.message (queue_id, ready_time, id)
-    WHERE stage = 1 WITH (ALLOW_PAGE_LOCKS = OFF);
--- Delayed messages in claim order.
-CREATE INDEX message_due ON queuebox.message (queue_id, neg_priority, ready_time, id)
-    WHERE stage = 1 WITH (ALLOW_PAGE_LOCKS = OFF);
+-- The messages of each stage, in claim order and by ready time. These indexes have no filter, because
+-- a statement that names a filtered index fails if the optimizer does not match the filter.
+CREATE INDEX message_ready ON queuebox.message (queue_id, stage, neg_priority, ready_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
+CREATE INDEX message_delayed ON queuebox.message (queue_id, stage, ready_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 -- The filter of an index cannot name a computed column, so this one holds every message.
 CREATE INDEX message_sweep ON queuebox.message (queue_id, sweep_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 -- All messages of a queue. No update moves an entry, so a scan finds each message once.

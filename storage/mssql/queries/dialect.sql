@@ -70,10 +70,10 @@ WITH ({{with hints $access}}{{.}}, {{end}}INDEX ({{index_name $index}})){{snapsh
 -- LOOP JOIN alone may still scan a nearly empty table, and then waits for locks on unrelated rows.
 -- Two locks on a row conflict only if they are taken through the same index.
 --
--- A filtered index is left to the optimizer, which may fail to match the filter in a correlated
+-- The filtered index is left to the optimizer, which may fail to match the filter in a correlated
 -- subquery and would then reject the hint with error 8622. Such a read must be dirty, so that a scan
 -- does not wait.
-{{if matches `^message_(ready|delayed|due|head)$` $index}}{{hint $access}}
+{{if eq $index "message_head"}}{{hint $access}}
 {{- else}}WITH ({{with hints $access}}{{.}}, {{end}}FORCESEEK, INDEX ({{index_name $index}})){{snapshot_note $access}}{{end}}
 
 -- part: hint access
@@ -112,7 +112,7 @@ WITH ({{with hints $access}}{{.}}, {{end}}INDEX ({{index_name $index}})){{snapsh
     "ordering_key_pk" "ordering_key_key"
     "queue_pk" "queue_key"
     "shared_record_pk" "shared_record_name"
-    "settlement_pk" "settlement_key"}}{{else}}{{$index}}{{end}}
+    "settlement_pk" "settlement_key"}}{{else if eq $index "message_due"}}message_ready{{else}}{{$index}}{{end}}
 
 -- part: snapshot_read
 -- Switches to SNAPSHOT isolation if the database allows it and no transaction is open. A database

@@ -174,24 +174,6 @@ SELECT @@ROWCOUNT AS changed;
 
 -- part: has_word word key
 
--- name: count_parked
--- No index holds a queue's parked messages, so this counts those among its first :limit messages.
--- The page is full if the queue has a key or a waiting callback, without which nothing is parked. It
--- has the lowest priority, so that it is the only one.
-SELECT CASE WHEN EXISTS (SELECT 1 FROM queuebox.ordering_key AS k {{scan "ordering_key_name" "dirty"}}
-        WHERE k.queue_id = @queue_id) THEN @limit
-    WHEN EXISTS (SELECT 1 {{parked_for waits.batch}}) THEN @limit ELSE 0 END AS scanned,
-    COALESCE(MIN(s.id), 0) AS first_id, COALESCE(MAX(s.id), 0) AS last_id,
-    CAST(2147483648 AS bigint) AS last_neg_priority,
-    {{count_columns}}
-FROM (
-    SELECT TOP (@limit) {{count_rows}}
-    FROM queuebox.message AS m {{scan "message_queue" "dirty"}}
-    WHERE m.queue_id = @queue_id
-    ORDER BY m.id
-) AS s
-WHERE s.stage = {{stage.parked}} AND s.neg_priority >= @neg_priority
-
 -- name: replace_find_refused
 -- Returns the versions of an ordering key before row :seq that are not replaced yet. A row may be
 -- repeated.
