@@ -244,6 +244,7 @@ func TestDockerfileAndWorkflow(t *testing.T) {
 		suites := []string{"./storage/mysql/...", "-run '/mysql' ./test/e2e"}
 		if engine == "sqlserver" {
 			suites = []string{
+				"make smoke-sqlserver",
 				"make test SUITE=sqlserver",
 				"-run '^TestPreflightAsDatabaseOwner$' ./storage/mssql",
 				"-run '^TestDriverTransaction$' ./test/sdk -sdk=python,typescript,java",

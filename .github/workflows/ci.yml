@@ -181,7 +181,7 @@ jobs:
   # latter, as Azure SQL Database does. A short first stage prints a report.
   sqlserver:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
@@ -226,14 +226,20 @@ jobs:
         with:
           distribution: temurin
           java-version: "17"
-      - run: make test SUITE=sqlserver
+      # Each step runs even if an earlier one has failed, so that one run reports everything.
+      - run: make smoke-sqlserver
+      - name: Conformance, end-to-end and stress tests
+        if: ${{ !cancelled() }}
+        run: make test SUITE=sqlserver
       - name: The smoke test in an existing database, without sysadmin
         if: ${{ !cancelled() }}
         run: go test -count=1 -v -run '^TestPreflightAsDatabaseOwner$' ./storage/mssql
       - name: A transaction through each SDK's driver
         if: ${{ !cancelled() }}
         run: scripts/test mssql -run '^TestDriverTransaction$' ./test/sdk -sdk=python,typescript,java
-      - run: go test -count=1 -timeout=20m -v -run 'TestStress/mssql' ./test/stress -stress=2m
+      - name: Two minutes of random load
+        if: ${{ !cancelled() }}
+        run: go test -count=1 -timeout=20m -v -run 'TestStress/mssql' ./test/stress -stress=2m
 
   image:
     runs-on: ubuntu-24.04

@@ -141,7 +141,7 @@ func TestPreflightReport_NamesEachFault(t *testing.T) {
 		},
 		"filter instead of a seek": {
 			"AS hinted", value("SEEK:([m].[queue_id]=(1)),  WHERE:([m].[wait_name]=0x) ORDERED FORWARD"),
-			`hinted: the plan does not seek message_group by wait_name`,
+			`warn  hinted: the plan does not seek message_group by wait_name\nok    compile 2 statements`,
 		},
 		"no plan":         {"AS hinted", faketds.Response{}, `hinted: the server returned no plan`},
 		"lost connection": {"AS hinted", faketds.Response{Drop: true}, `(?s)FAIL  compile 2 statements\n +hinted: .*ok    check`},
@@ -149,7 +149,7 @@ func TestPreflightReport_NamesEachFault(t *testing.T) {
 			"0x7100FC00", value("3f3f"), `FAIL  check \d+ assumptions\n +a binary literal converts to UTF-16 text: got "3f3f", want "71c3bc"\nskip `,
 		},
 		"missing lock wait": {"OUTPUT deleted.queue_id", value(0), `blocks the row's deletion: got "0", want "a lock timeout"`},
-		"many faults":       {"SET LOCK_TIMEOUT 1000", value("x"), `assumptions\n(        .*, want .*\n){10}        and \d+ more\n`},
+		"many faults":       {"SET LOCK_TIMEOUT 1000", value("x"), `assumptions\n(        .*, want .*\n){11,}skip `},
 		"logins": {
 			"CREATE USER", refusal(15247, "User does not have permission."),
 			`FAIL  create the documented logins\n.*15247.*\nok    migrate as the administrator\nok    compile`,

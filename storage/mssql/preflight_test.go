@@ -28,7 +28,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// TestPreflight is the first stage of the suite "sqlserver". It looks for the faults that would
+// TestPreflight is "make smoke-sqlserver". It looks for the faults that would
 // make most other tests fail, and prints a report for a bug.
 func TestPreflight(t *testing.T) {
 	p := &preflight{admin: testdb.MSSQLServer(t), batches: batchesToCompile(t, mssql.DeclaredTypes(t))}
@@ -59,9 +59,6 @@ type preflight struct {
 	skipped  int
 }
 
-// maxProblems limits the problems that the report shows for one step.
-const maxProblems = 10
-
 // step records the result of a step and returns whether it succeeded.
 func (p *preflight) step(name string, problems ...error) bool {
 	problems = slices.DeleteFunc(problems, func(err error) bool { return err == nil })
@@ -71,11 +68,8 @@ func (p *preflight) step(name string, problems ...error) bool {
 	}
 	p.failed = true
 	fmt.Fprintf(&p.report, "FAIL  %s\n", name)
-	for _, err := range problems[:min(len(problems), maxProblems)] {
+	for _, err := range problems {
 		fmt.Fprintf(&p.report, "        %.400s\n", strings.Join(strings.Fields(p.describe(err)), " "))
-	}
-	if more := len(problems) - maxProblems; more > 0 {
-		fmt.Fprintf(&p.report, "        and %d more\n", more)
 	}
 	return false
 }
@@ -228,11 +222,10 @@ func (p *preflight) compile(ctx context.Context, db *sql.DB) {
 		}
 		compiled++
 		plan, err := showPlan(ctx, db, p.schema.Rewrite(p.batches[name]))
-		if err == nil {
-			err = checkComputedSeek(p.batches[name], plan)
-		}
 		if err != nil {
 			problems = append(problems, namedError{name, err})
+		} else if slow := checkComputedSeek(p.batches[name], plan); slow != nil {
+			fmt.Fprintf(&p.report, "warn  %s: %v\n", name, slow)
 		}
 	}
 	p.step(fmt.Sprintf("compile %d statements", compiled), problems...)

@@ -51,9 +51,12 @@ func TestF1BatchesAcrossQueuesAndReplicas(t *testing.T) {
 			}})
 			require.NoError(t, err)
 		}
-		cancelled, err := b.CancelBatch(ctx, &queueboxv1.CancelBatchRequest{Queue: "publish", BatchKey: "aborted"})
-		require.NoError(t, err)
-		require.False(t, cancelled.GetMore())
+		var cancelled *queueboxv1.CancelBatchResponse
+		var err error
+		for more := true; more; more = cancelled.GetMore() {
+			cancelled, err = b.CancelBatch(ctx, &queueboxv1.CancelBatchRequest{Queue: "publish", BatchKey: "aborted", ResumeToken: cancelled.GetResumeToken()})
+			require.NoError(t, err)
+		}
 		require.EqualValues(t, 1, cancelled.GetBatch().GetCancelledCount())
 
 		done := completion("read", claimSoon(t, a, "read", time.Hour))

@@ -331,8 +331,7 @@ func table() []suite {
 			name:     "sqlserver",
 			about:    "SQL Server, on QUEUEBOX_TEST_MSSQL or with Compose",
 			parallel: perCore(2),
-			command: `make smoke-sqlserver
-				scripts/test mssql -race -timeout=100m -skip '^TestPreflight(AsDatabaseOwner)?$' \
+			command: `scripts/test mssql -race -timeout=100m -skip '^TestPreflight(AsDatabaseOwner)?$' \
 				./storage/mssql/... ./test/e2e ./test/stress ./test/client/clienttx ./cmd/queuebox-server $FLAGS`,
 		},
 	}
