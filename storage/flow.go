@@ -23,8 +23,6 @@ type Flow struct {
 	First int64 `json:"first,omitempty"`
 	// ReplacedBy identifies the message that replaced this one.
 	ReplacedBy Ref `json:"replaced_by,omitzero"`
-	// ReplacedInBatch reports that ReplacedBy is a member of Batch too, and counts in its place.
-	ReplacedInBatch bool `json:"replaced_in_batch,omitempty"`
 
 	// GroupInherited and BatchInherited are set only in the incoming table. See [NewMessage].
 	GroupInherited bool `json:"group_inherited,omitempty"`

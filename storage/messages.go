@@ -52,7 +52,8 @@ type NewMessage struct {
 	ContentHash [32]byte
 	OrderingKey string
 	GroupKey    string
-	// Batch is the batch to join. Its home queue must exist, unless BatchInherited is set.
+	// Batch is the batch to join. Its home queue must exist, unless BatchInherited is set. It must be
+	// zero if ReplacePending is set.
 	Batch BatchRef
 	// GroupInherited and BatchInherited report that a follow-up has the group or the batch of the
 	// completed message without naming it. A closed batch accepts such a member, and a cancelled one

@@ -107,7 +107,7 @@ func (q *Queue[T, R]) encodeResult(result R) (encoded []byte, err error) {
 // FollowUp adds a message that is enqueued to q atomically with the completion of h. If h is not
 // completed, the new message is not enqueued. A claim can have up to 1000 follow-ups. A follow-up
 // joins the group and the batch of h's message, unless it names others or has [WithLeaveGroup] or
-// [WithLeaveBatch].
+// [WithLeaveBatch]. A debounced message inherits no batch.
 //
 // FollowUp returns an error if the message is invalid, the claim has ended or a settlement has
 // begun. Inside the callback of pgxtx.Complete, sqltx.Complete or mongotx.Complete, use that

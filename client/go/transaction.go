@@ -109,7 +109,7 @@ func (f *FollowUp) inherit(parent *Message) {
 	}
 	// As a member, a callback of the parent's batch would wait for itself.
 	awaits := f.AfterBatch == parent.BatchKey && f.Queue == parent.BatchQueue
-	if parent.BatchKey != "" && f.BatchKey == "" && !f.LeaveBatch && !awaits {
+	if parent.BatchKey != "" && f.BatchKey == "" && !f.LeaveBatch && !f.ReplacePending && !awaits {
 		f.BatchKey = parent.BatchKey
 		f.BatchQueue = parent.BatchQueue
 		f.batchInherited = true

@@ -150,6 +150,8 @@ func checkFlow(r *queueboxv1.EnqueueRequest) *violation {
 		return invalid("leave_batch", "cannot be combined with batch_key")
 	case r.GetReplacePending() && !ordered:
 		return invalid("replace_pending", "requires ordering_key")
+	case r.GetReplacePending() && r.GetBatchKey() != "":
+		return invalid("batch_key", "cannot be combined with replace_pending")
 	case maxDelay > 0 && !r.GetReplacePending():
 		return invalid("max_delay_ms", "requires replace_pending")
 	case maxDelay > 0 && (maxDelay < r.GetDelayMs() || maxDelay > maxDelayMs):

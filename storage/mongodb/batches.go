@@ -91,9 +91,6 @@ func (t *tx) saveBatch(k core.Key) {
 
 // noteBatches records the change of a message from old, which is nil for a new message, to m.
 func (t *tx) noteBatches(old, m *message) {
-	if m.counted {
-		return
-	}
 	if old == nil {
 		t.batches.Insert(m.ref(), storage.Flow(m.Flow))
 	}

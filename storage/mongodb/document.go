@@ -213,8 +213,6 @@ type message struct {
 	stored, loaded *message
 	// removed makes the transaction delete the message.
 	removed bool
-	// counted reports that tx.batches already accounts for this new message.
-	counted bool
 	// superseded is set once the transaction has called tx.supersede for the message, which has
 	// then cancelled this number of pending messages.
 	superseded bool

@@ -32,9 +32,8 @@ type incoming struct {
 	// BatchQueue and BatchKey name a batch. Both fields are absent if there is none.
 	BatchQueue string `bson:"batchQueue"`
 	BatchKey   string `bson:"batchKey"`
-	// The store sets these fields when a newer version supersedes a refused message (DB5).
-	ReplacedBy      storage.Ref `bson:"replacedBy"`
-	ReplacedInBatch bool        `bson:"replacedInBatch"`
+	// The store sets this field when a newer version supersedes a refused message (DB5).
+	ReplacedBy storage.Ref `bson:"replacedBy"`
 
 	Payload       []byte    `bson:"payload"`
 	ContentType   string    `bson:"contentType"`
@@ -465,9 +464,6 @@ func (g *ingestion) insert(in *incoming, n *storage.NewMessage) *message {
 	}
 	if in.replaced() {
 		m.Flow.ReplacedBy = in.ReplacedBy
-		m.Flow.ReplacedInBatch = in.ReplacedInBatch
-		g.batches.Replace(n, in.ReplacedInBatch)
-		m.counted = true
 		m.finish(g.q, storage.StateCancelled, storage.DeadReasonNone, g.now)
 	}
 	return m

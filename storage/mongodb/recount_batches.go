@@ -173,8 +173,7 @@ func (s *Store) countOutcomes(ctx context.Context, homes []miscountedHome) error
 		case m.ID.Key < b.stored.Queues[m.Queue]: // of an earlier batch with the same key
 		case m.Stage == stageCompleted:
 			b.counted.Outcome.Completed++
-		case b.stored.Released && m.Flow.ReplacedBy != storage.Ref{}: // it may never have been a member (F5)
-		case !m.Flow.ReplacedInBatch:
+		default:
 			b.counted.Outcome.Cancelled++
 		}
 	})

@@ -123,7 +123,7 @@ func (m *message) replaced() core.Replaced {
 
 // yieldTo cancels m in favor of a newer version. A running message is cancelled only if it fails.
 func (m *message) yieldTo(q *queue, newer *message) {
-	m.Flow = flow(core.Superseded(storage.Flow(m.Flow), newer.ref(), storage.Flow(newer.Flow)))
+	m.Flow.ReplacedBy = newer.ref()
 	if m.State != storage.StateProcessing {
 		m.finish(q, storage.StateCancelled, storage.DeadReasonNone, q.Now)
 		return
@@ -158,8 +158,7 @@ func (t *tx) supersedeRefused(q *queue, m *message) error {
 			break
 		}
 		t.changedBytes += in.PayloadBytes
-		inBatch := in.BatchKey != "" && in.BatchKey == m.Flow.Batch.Key && in.BatchQueue == m.Flow.Batch.Queue
-		change := doc("$set", doc("task", taskIngest, "replacedBy", m.ref(), "replacedInBatch", inBatch), "$unset", doc("refusal", true))
+		change := doc("$set", doc("task", taskIngest, "replacedBy", m.ref()), "$unset", doc("refusal", true))
 		t.writes = append(t.writes, mongo.NewUpdateOneModel().SetFilter(doc("queue", q.Name, "_id", in.ID)).SetHint(indexID).SetUpdate(change))
 	}
 	return err

@@ -57,7 +57,7 @@ func TestLintDetectsStatementDefects_NoRace(t *testing.T) {
 		{"invalid hint on write target", "cancel_request", "WITH (ROWLOCK)", "WITH (ROWLOCK, FORCESEEK)", "not allowed on the target"},
 		{"lookups in no order", "diagnose_live", "READPAST, READCOMMITTEDLOCK", "READCOMMITTEDLOCK", "one of several lookups of a message waits"},
 		{"tables in no order", "diagnose_finished", "queuebox.completed", "queuebox.message", "a union of live and finished messages"},
-		{"ranges in no order", "replace_find_refused", "\nOPTION (FORCE ORDER);\nINSERT INTO @found (id, flow, batch_queue, batch_key)", "\nUNION ALL", "both waits for and skips"},
+		{"ranges in no order", "replace_find_refused", "\nOPTION (FORCE ORDER);\nINSERT INTO @found (id, flow)", "\nUNION ALL", "both waits for and skips"},
 		{"unknown column of a table variable", "limit_slots", "ON m.id = g.id", "ON m.id = g.held", "no column g.held"},
 		{"a cursor with OR", "claim_lock", "m.ready_time >= @ready_time", "(m.neg_priority > @neg_priority OR m.ready_time >= @ready_time)", "split into ranges"},
 		{"text cut by code unit", "finish_retry", "Latin1_General_100_CI_AS_SC", "Latin1_General_100_BIN2", "may split a character"},

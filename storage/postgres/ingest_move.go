@@ -77,7 +77,6 @@ func (in *ingestion) lock(batch []storage.Incoming) []step {
 		copy(m.ContentHash[:], row.ContentHash)
 		flow := m.Flow()
 		flow.ReplacedBy = options.ReplacedBy
-		flow.ReplacedInBatch = options.ReplacedInBatch
 		in.rows = append(in.rows, batch[row.Ord-1])
 		in.messages = append(in.messages, m)
 		in.flows = append(in.flows, flow)
@@ -184,8 +183,7 @@ func (in *ingestion) note() {
 		switch d {
 		case dispositionDuplicate:
 			in.batches.Drop(m.Batch)
-		case dispositionReplaced:
-			in.batches.Replace(m, in.flows[i].ReplacedInBatch)
+		case dispositionReplaced: // it is finished, and has no batch
 		case dispositionReused:
 			in.noteNew(m, in.positions[i], in.result.Now)
 			in.batches.End(m.QueueID, in.flows[i], storage.StateDead)

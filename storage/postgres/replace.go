@@ -14,9 +14,8 @@ import (
 // version is the newest message with ReplacePending of a locked ordering key. The column
 // ordering_key.replacement stores its exported fields.
 type version struct {
-	Key  string       `json:"key"`
-	Ref  storage.Ref  `json:"ref"`
-	Flow storage.Flow `json:"flow"`
+	Key string      `json:"key"`
+	Ref storage.Ref `json:"ref"`
 
 	// message is nil unless this transaction has inserted the version. index is then its 1-based index
 	// into the new positions, and seq follows those of the refused rows that it supersedes.
@@ -82,14 +81,13 @@ func (t *transaction) replaceOlder(messages []storage.NewMessage, positions, seq
 	for i := len(messages) - 1; i >= 0; i-- {
 		m := &messages[i]
 		key := core.Key{QueueID: m.QueueID, Name: m.OrderingKey}
-		if !m.Replaces() || seen[key] || t.inheritsCancellation(m) {
+		if !m.Replaces() || seen[key] {
 			continue
 		}
 		seen[key] = true
 		v := &version{
 			Key:     m.OrderingKey,
 			Ref:     storage.Ref{QueueID: m.QueueID},
-			Flow:    m.Flow(),
 			message: m,
 			index:   int32(i + 1),
 			seq:     math.MaxInt64,
@@ -208,7 +206,7 @@ func (r *replacement) add(v *version) {
 			continue
 		}
 		before := storage.DecodeFlow(old.Flow)
-		flow := core.Superseded(before, v.Ref, v.Flow)
+		flow := core.Superseded(before, v.Ref)
 		switch old.Kind {
 		case supersededPending:
 			live++
@@ -228,8 +226,6 @@ func (r *replacement) add(v *version) {
 		case supersededDead:
 			dead++
 			r.dead.set(queueID, old.Position, flow)
-			r.batches.Revive(queueID, before)
-			r.batches.End(queueID, flow, storage.StateCancelled)
 		case supersededRefused:
 			r.refusedRows.XIDs = append(r.refusedRows.XIDs, old.XID)
 			r.refusedRows.Seqs = append(r.refusedRows.Seqs, old.Position)
@@ -251,7 +247,7 @@ func (r *replacement) add(v *version) {
 
 // inherit gives a new version the window and the place of the pending messages that it replaces.
 func (r *replacement) inherit(v *version, pending []core.Replaced) {
-	next := core.Replace(v.Flow, v.readyTime, v.now, pending)
+	next := core.Replace(v.message.Flow(), v.readyTime, v.now, pending)
 	put(&r.replacers, v.Ref.Position, replacer{readyTime: next.ReadyTime, replaced: len(pending)})
 	if v.message.InGroup() {
 		r.notePending(v.Ref.QueueID, v.message.GroupKey, next.ReadyTime)

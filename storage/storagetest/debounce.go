@@ -34,9 +34,8 @@ func debounceTests() []testCase {
 		{name: "DB4_E12_transactional_failure_is_cancelled", clocks: settable, run: debounceMarks, stage: stageClientTx, needs: capClientTx},
 		{name: "DB4_E12_version_that_is_being_settled", clocks: settable, run: debounceOpenMark, stage: stageClientTx, needs: capClientTx},
 		{name: "DB5_O7_dead_version_is_cancelled", clocks: settable, run: debounceDead},
-		{name: "DB5_F2_member_that_is_replaced_in_its_batch_counts_once", clocks: settable, run: debounceBatch},
+		{name: "DB1_F2_replaced_member_counts_as_cancelled", clocks: settable, run: debounceBatch},
 		{name: "DB5_E15_refused_version_is_cancelled", clocks: settable, run: debounceRefused, stage: stageClientTx, needs: capEnqueueTx},
-		{name: "DB5_F2_refused_member_counts_as_discarded", clocks: settable, run: debounceRefusedMember, stage: stageClientTx, needs: capEnqueueTx},
 		{name: "DB5_E15_retried_version_keeps_its_age", clocks: settable, run: debounceRetried, stage: stageClientTx, needs: capEnqueueTx},
 		{name: "DB3_E15_refused_version_replaces_nothing", clocks: settable, run: debounceRefusedNewest, stage: stageClientTx, needs: capEnqueueTx},
 		{name: "DB1_DB2_E12_transactional_replacement", clocks: settable, run: debounceIngest, stage: stageClientTx, needs: capEnqueueTx},
@@ -328,33 +327,18 @@ func debounceDead(t *testing.T, e *env) {
 	e.requireEmptyClaim(t)
 }
 
+// A version does not do the work of a member that it replaces.
 func debounceBatch(t *testing.T, e *env) {
-	version := func(batch string) storage.Ref { return e.enqueueOne(t, replacing(0), e.member(batch)) }
-	version("a")
-	callback := e.enqueueOne(t, after("a"), requireSuccess)
-	e.reject(t, version("a"))
-	e.requireBatch(t, "a", 0, storage.BatchOutcome{Dead: 1})
-	version("a")
-	c := e.claimOne(t)
-	newest := version("a")
-	e.settle(t, retryAfter(c, 0))
-	e.requireBatch(t, "a", 1, storage.BatchOutcome{})
-	e.complete(t, e.claimExactly(t, newest)[0])
-	e.claimCallback(t, callback, 1, 0, 0)
-
-	// A version outside the batch does not do the member's work.
-	version("b")
-	e.reject(t, version("c"))
-	version("d")
-	e.requireBatch(t, "b", 0, storage.BatchOutcome{Cancelled: 1})
-	e.requireBatch(t, "c", 0, storage.BatchOutcome{Cancelled: 1})
+	member := e.enqueueOne(t, ordered("k"), e.member("a"))
+	e.requireReplaced(t, e.enqueueOne(t, replacing(0)), member)
+	e.requireBatch(t, "a", 0, storage.BatchOutcome{Cancelled: 1})
 }
 
 func debounceRefused(t *testing.T, e *env) {
 	for _, throughRPC := range []bool{false, true} {
 		e := e.withQueue(e.newQueue(t, settings()))
-		references := e.commitRows(t, e.row("k", "too large"), e.row("k", "too large", replacing(0), e.member("a")))
-		next := e.row("k", "new", replacing(0), e.member("a"), idempotent("new", "c"))
+		references := e.commitRows(t, e.row("k", "too large"), e.row("k", "too large", replacing(0)))
+		next := e.row("k", "new", replacing(0), idempotent("new", "c"))
 		if !throughRPC {
 			e.commitRows(t, next)
 		}
@@ -367,49 +351,10 @@ func debounceRefused(t *testing.T, e *env) {
 		old := e.byReference(t, references[1])
 		e.requireReplaced(t, e.byReference(t, "new").Ref, old.Ref)
 		require.Empty(t, old.Payload, "the payload exceeds the limit")
-		e.requireBatch(t, "a", 1, storage.BatchOutcome{})
 
 		e.resolveRefused(t, false)
 		e.ingestPages(t, 100)
 		require.Equal(t, []string{"new", "too large"}, e.delivered(t), "only the row without the option follows")
-	}
-}
-
-func debounceRefusedMember(t *testing.T, e *env) {
-	for _, tc := range []struct {
-		batch     string
-		inherited bool
-		cancelled int64
-	}{
-		{batch: "open", cancelled: 1},
-		{batch: "cancelled", cancelled: 1},
-		{batch: "cancelled", inherited: true, cancelled: 1},
-		{batch: "released"},
-		{batch: "released", inherited: true, cancelled: 1},
-	} {
-		e := e.withQueue(e.newQueue(t, settings()))
-		e.enqueueOne(t, e.member("a"))
-		e.complete(t, e.claimOne(t))
-		switch tc.batch {
-		case "cancelled":
-			e.markBatch(t, "a", storage.MarkCancelled)
-		case "released":
-			e.complete(t, e.claimCallback(t, e.enqueueOne(t, after("a")), 1, 0, 0))
-		}
-		row := e.row("k", "too large", replacing(0), e.member("a"))
-		row.BatchInherited = tc.inherited
-		references := e.commitRows(t, row)
-		require.Equal(t, 1, e.ingestWith(t, smallPage()).Refused)
-		newest := e.enqueueOne(t, replacing(0))
-
-		require.Equal(t, 1, e.ingestWith(t, smallPage()).Inserted, "%+v", tc)
-		old := e.byReference(t, references[0])
-		e.requireReplaced(t, newest, old.Ref)
-		require.Equal(t, e.batch("a"), old.Flow.Batch, "%+v", tc)
-		b, err := e.store.GetBatch(t.Context(), e.batch("a"))
-		require.NoError(t, err)
-		require.Equal(t, storage.BatchOutcome{Completed: 1, Cancelled: tc.cancelled}, b.Outcome, "%+v", tc)
-		require.Zero(t, b.Unfinished, "%+v", tc)
 	}
 }
 

@@ -462,9 +462,9 @@ func fanInCancelled(t *testing.T, e *env) {
 	e.requireRefusal(t, storage.EnqueueBatchClosed, e.message(e.member("a")))
 	e.requireRefusal(t, storage.EnqueueBatchClosed, e.message(after("a")))
 
-	// A follow-up that is stored as cancelled takes no slot, holds no key and replaces nothing.
+	// A follow-up that is stored as cancelled takes no slot and holds no key.
 	pending := e.enqueueOne(t, ordered("k"), grouped("g"), delay(time.Second))
-	more, _ := e.completeWith(t, c, e.message(e.member("a"), inherited, grouped("g"), replacing(0)))
+	more, _ := e.completeWith(t, c, e.message(e.member("a"), inherited, grouped("g"), ordered("k")))
 	require.Equal(t, storage.StateCancelled, e.get(t, more[0]).State)
 	e.markBatch(t, "a", storage.MarkAccepted)
 	e.requireHeld(t)

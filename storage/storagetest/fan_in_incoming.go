@@ -166,11 +166,11 @@ func fanInRowsInheritCancellation(t *testing.T, e *env) {
 	e.complete(t, e.claimOne(t))
 	e.markBatch(t, "a", storage.MarkCancelled)
 
-	// They take no slot, hold no key and replace nothing.
+	// They take no slot and hold no key.
 	pending := e.enqueueOne(t, ordered("k"), grouped("g"), delay(time.Second))
 	references := e.commitRows(t,
 		e.row("", "plain", e.member("a"), inherited),
-		e.row("k", "version", e.member("a"), inherited, grouped("g"), replacing(0)),
+		e.row("k", "behind", e.member("a"), inherited, grouped("g")),
 		e.row("other", "head", e.member("a"), inherited, grouped("g")))
 	e.commitRows(t, e.row("other", "next", grouped("g")), e.row("", "reused", e.member("a"), inherited, idempotent("used", "")))
 	res := e.ingest(t)

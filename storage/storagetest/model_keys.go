@@ -56,7 +56,7 @@ type keysEntry struct {
 	// deleted is set once the entry is gone. The state in stored is then the one that counts.
 	deleted bool
 	// late is set for a row that was committed after its batch had been released. It is never a
-	// member (F5), whether it stays, is discarded or is replaced (DB5).
+	// member (F5), whether it stays or is discarded.
 	late bool
 	// retried is set once the row has been refused and retried.
 	retried bool
@@ -202,7 +202,7 @@ func (m *keysModel) drawMessage() *keysEntry {
 	}
 	n.GroupKey = rapid.SampledFrom([]string{"g", "", "g", "h"}).Draw(m.rt, "group")
 	n.DefaultGroup = n.GroupKey == "" && n.OrderingKey == "" && x.queue.queue.HasDefaultGroup()
-	if b := m.drawBatch(); b != awaited && !m.oneIn(3, "no batch") {
+	if b := m.drawBatch(); b != awaited && !n.ReplacePending && !m.oneIn(3, "no batch") {
 		n.Batch = b.ref
 	}
 	n.Delay = rapid.SampledFrom([]time.Duration{0, 0, 0, 2 * time.Second}).Draw(m.rt, "delay")
@@ -379,7 +379,7 @@ func (m *keysModel) drawFollowUps(parent *keysEntry) []*keysEntry {
 	xs := m.drawMessages()
 	b := m.batchOf(parent.sent.Batch.QueueID, parent.sent.Batch.Key)
 	for _, x := range xs {
-		if b != nil && x.sent.AfterBatch == "" && !m.oneIn(3, "names its batch") {
+		if b != nil && x.sent.AfterBatch == "" && !x.sent.ReplacePending && !m.oneIn(3, "names its batch") {
 			x.sent.Batch = b.ref
 			x.sent.BatchInherited = true
 			x.stillborn = b.cancelled

@@ -57,8 +57,7 @@ func (m *keysModel) observe(q *env) (released []*keysEntry) {
 		require.Equal(m.rt, x.sent.Batch, got.Flow.Batch, "batch of %v", x)
 		require.Equal(m.rt, x.sent.GroupKey, got.GroupKey, "group of %v", x)
 		require.True(m.rt, !x.stillborn || got.State == storage.StateCancelled, "F7: %v inherited a cancelled batch", x)
-		replaced := got.State == storage.StateCancelled && got.Flow.ReplacedBy != storage.Ref{}
-		require.True(m.rt, !x.late || replaced, "F5: %v has joined a released batch", x)
+		require.False(m.rt, x.late, "F5: %v has joined a released batch", x)
 		if got.Flow.Outcome != nil && (x.stored == nil || x.stored.Flow.Outcome == nil) {
 			released = append(released, x)
 		}
@@ -100,7 +99,7 @@ func (m *keysModel) count(b *keysBatch) (unfinished int64, outcome storage.Batch
 			outcome.Completed++
 		case inState(storage.StateDead)(x):
 			outcome.Dead++
-		case m.replacement(x) == nil || !b.has(m.replacement(x)):
+		default:
 			outcome.Cancelled++
 		}
 	}
@@ -119,10 +118,7 @@ func (m *keysModel) checkRelease(x *keysEntry) {
 	require.True(m.rt, m.releasable(b, x), "F1: %v was released early", x)
 	b.released = true
 	_, want := m.count(b)
-	got := x.stored.Flow.Outcome
-	// A later transaction of the same step may have replaced a dead member.
-	require.Equal(m.rt, [2]int64{want.Completed, want.Dead + want.Cancelled}, [2]int64{got.Completed, got.Dead + got.Cancelled},
-		"F2: counts do not add up in %v", x)
+	require.Equal(m.rt, want, *x.stored.Flow.Outcome, "F2: counts do not add up in %v", x)
 }
 
 func (m *keysModel) checkCounts(b *keysBatch) {
@@ -210,7 +206,7 @@ func (m *keysModel) checkGroups() {
 // newerVersion returns a stored version that supersedes x, or nil.
 func (m *keysModel) newerVersion(x *keysEntry) *keysEntry {
 	for _, o := range m.entries {
-		if x.sent.ReplacePending && o.sent.ReplacePending && o.sameKey(x) && o.age > x.age && o.stored != nil && !o.stillborn {
+		if x.sent.ReplacePending && o.sent.ReplacePending && o.sameKey(x) && o.age > x.age && o.stored != nil {
 			return o
 		}
 	}
@@ -222,7 +218,7 @@ func (m *keysModel) checkVersions() {
 	for _, x := range m.entries {
 		by := m.replacement(x)
 		if by != nil {
-			require.True(m.rt, by.sameKey(x) && by.sent.ReplacePending && !by.stillborn, "DB1: %v has replaced %v", by, x)
+			require.True(m.rt, by.sameKey(x) && by.sent.ReplacePending, "DB1: %v has replaced %v", by, x)
 			require.True(m.rt, by.age > x.age || !x.sent.ReplacePending, "DB1: the older %v has replaced %v", by, x)
 		}
 		canRun := x.row != nil && !x.row.Replaced || by == nil && x.is(storage.StatePending, storage.StateProcessing, storage.StateDead)

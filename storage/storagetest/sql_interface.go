@@ -21,6 +21,7 @@ func sqlInterfaceTests() []testCase {
 	return []testCase{
 		{name: "E12_enqueue_stores_every_argument", clocks: settable, run: interfaceArguments},
 		{name: "E12_F1_DB2_enqueue_stores_flow_arguments", clocks: settable, run: interfaceFlow},
+		{name: "E12_F6_debounced_follow_up_inherits_no_batch", clocks: settable, run: interfaceDebouncedFollowUp},
 		{name: "E12_enqueue_treats_null_and_empty_as_unset", clocks: settable, run: interfaceUnset},
 		{name: "E12_enqueue_names_the_invalid_argument", clocks: settable, run: interfaceInvalid},
 		{name: "E12_duplicate_keeps_the_transaction", clocks: settable, run: interfaceDuplicate},
@@ -302,6 +303,7 @@ func interfaceInvalid(t *testing.T, e *env) {
 		"after_batch_is_own_batch":             {ownBatch, ownBatch.with(arguments{"batch_queue": e.queue.Name})},
 		"require_success_without_after_batch":  {{"require_success": true}},
 		"replace_pending_without_ordering_key": {{"replace_pending": true}, {"replace_pending": true, "group_key": "g"}},
+		"batch_key_and_replace_pending":        {replace.with(arguments{"batch_key": "b"})},
 		"max_delay_without_replace_pending":    {{"ordering_key": "k", "max_delay_ms": int64(1)}},
 		"max_delay_out_of_range": {
 			replace.with(arguments{"max_delay_ms": int64(-1)}), replace.with(arguments{"max_delay_ms": int64(1<<63 - 1)}),
@@ -387,6 +389,20 @@ func (e *env) enqueueBetweenWrites(t *testing.T, a arguments) ignoredEnqueue {
 	_, deleteErr := s.Query("DELETE FROM " + e.ledger())
 	require.NoError(t, errors.Join(readErr, deleteErr, s.Commit()))
 	return ignoredEnqueue{err: enqueueErr, rows: len(rows)}
+}
+
+func interfaceDebouncedFollowUp(t *testing.T, e *env) {
+	e.enqueueOne(t, e.member("a"))
+	for _, home := range []any{nil, e.queue.Name} {
+		reference := e.commitCall(t, "enqueue", arguments{
+			"queue": e.queue.Name, "payload": []byte("x"), "ordering_key": "k", "replace_pending": true,
+			"batch_key": "a", "batch_queue": home, "batch_inherited": true,
+		})
+		e.requireBatch(t, "a", 1, storage.BatchOutcome{})
+		require.Equal(t, 1, e.ingest(t).Inserted)
+		require.Zero(t, e.byReference(t, reference).Flow.Batch)
+	}
+	e.requireBatch(t, "a", 1, storage.BatchOutcome{})
 }
 
 func interfaceSettles(t *testing.T, e *env) {

@@ -45,6 +45,7 @@ func invalidCombinations(s *scenario) {
 		{"leave_group", obj{"leave_group": true, "group_key": "g"}},
 		{"leave_batch", obj{"leave_batch": true, "batch_key": "b"}},
 		{"replace_pending", obj{"replace_pending": true}},
+		{"batch_key", obj{"replace_pending": true, "ordering_key": "k", "batch_key": "b"}},
 		{"max_delay", obj{"max_delay_ms": 1000}},
 	} {
 		e := d.fails("the "+c.field+" is passed on and refused", "enqueue", withData(1, c.options))
@@ -83,11 +84,12 @@ func transactionFlow(s *scenario) {
 		followUp(next.queue, obj{"data": 1}),
 		followUp(next.queue, obj{"data": 1, "leave_group": true}),
 		followUp(next.queue, obj{"data": 1, "leave_batch": true}),
+		followUp(next.queue, merge(obj{"data": 1}, debounced())),
 		step("complete_tx", s.transaction("done", true)),
 	}})
 	d.work(1)
-	s.until("the follow-ups", func() bool { return len(next.messages()) == 3 })
-	s.ElementsMatch([]membership{{"acme", "export", s.queue}, {"", "export", s.queue}, {"acme", "", ""}}, next.memberships(),
+	s.until("the follow-ups", func() bool { return len(next.messages()) == 4 })
+	s.ElementsMatch([]membership{{"acme", "export", s.queue}, {"", "export", s.queue}, {"acme", "", ""}, {"acme", "", ""}}, next.memberships(),
 		"F6: a follow-up in a transaction inherits the group and the batch")
 }
 

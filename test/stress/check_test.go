@@ -268,14 +268,12 @@ func TestCheck(t *testing.T) {
 func TestCheckCounts(t *testing.T) {
 	t.Parallel()
 	flow := storage.Flow{Batch: storage.BatchRef{Key: "batch-a"}}
-	replaced := storage.Flow{Batch: flow.Batch, ReplacedInBatch: true}
 	members := []Member{
 		{"q/batch-a/1", Pending, flow},
 		{"q/batch-a/2", Settling, flow},
 		{"q/batch-a/3", Completed, flow},
 		{"q/batch-a/4", Dead, flow},
 		{"q/batch-a/5", Cancelled, flow},
-		{"q/latest-0/6", Cancelled, replaced},
 		{"q/7", Pending, storage.Flow{}},
 	}
 	right := map[string]Counts{"batch-a": {Unfinished: 2, Completed: 1, Dead: 1, Cancelled: 1}}

@@ -48,7 +48,7 @@ func (c Counts) with(m Member) Counts {
 		c.Dead++
 	case m.State != Cancelled:
 		c.Unfinished++
-	case !m.Flow.ReplacedInBatch:
+	default:
 		c.Cancelled++
 	}
 	return c

@@ -34,15 +34,13 @@ func (a *actor) tagged(queue string, tags ...string) *queueboxv1.EnqueueRequest 
 // tenant returns one of a few groups, or none.
 func (a *actor) tenant() string { return pick(a.Rand, "", "tenant-0", "tenant-1", "tenant-2") }
 
-// produceUpdates enqueues versions of one key, which change their group and their batch. Those batches
-// have no callback, and so never close.
+// produceUpdates enqueues versions of one key, which change their group.
 func (a *actor) produceUpdates(ctx context.Context) {
 	key := fmt.Sprint(debouncePrefix, a.IntN(3))
 	for range 1 + a.IntN(3) {
 		m := a.tagged(flowQueue, key)
 		m.OrderingKey = key
 		m.GroupKey = a.tenant()
-		m.BatchKey = pick(a.Rand, "", "updates-0", "updates-1")
 		m.ReplacePending = true
 		m.DelayMs = pick[int64](a.Rand, 0, 100)
 		m.MaxDelayMs = 300

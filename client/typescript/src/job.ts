@@ -16,6 +16,7 @@ export interface Job<Data = unknown> extends MessageInfo {
   /**
    * Adds a message that is enqueued atomically with the completion. The limit is 1,000. It joins
    * this job's group and batch, unless it names others or sets `leaveGroup` or `leaveBatch`.
+   * A debounced message inherits no batch.
    */
   readonly followUp: <Input>(
     queue: Destination<Input>,

@@ -179,6 +179,7 @@ export function checkCombination(queue: string, options: EnqueueOptions, prefix:
   excludes("leaveGroup", "groupKey");
   excludes("leaveBatch", "batchKey");
   requires("replacePending", "orderingKey");
+  excludes("batchKey", "replacePending");
   requires("maxDelayMs", "replacePending");
   const { delayMs = 0, maxDelayMs = 0 } = options;
   if (maxDelayMs < delayMs) refuse("maxDelayMs", `must be at least delayMs (${delayMs})`);

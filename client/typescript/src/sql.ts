@@ -211,7 +211,8 @@ function inherited({ queue, options }: Outgoing, parent: MessageInfo): Partial<O
   }
   // As a member, a callback of the parent's batch would wait for itself.
   const awaits = options.afterBatch === parent.batchKey && queue === parent.batchQueue;
-  if (parent.batchKey && !options.batchKey && !options.leaveBatch && !awaits) {
+  const leaves = options.leaveBatch || options.replacePending;
+  if (parent.batchKey && !options.batchKey && !leaves && !awaits) {
     added.batch_key = parent.batchKey;
     added.batch_queue = parent.batchQueue;
     added.batch_inherited = true;

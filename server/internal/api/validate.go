@@ -374,6 +374,9 @@ func (v *Validator) debounce(m *storage.NewMessage) {
 	if m.ReplacePending && m.OrderingKey == "" {
 		v.Invalid("replace_pending", "requires ordering_key, which selects the messages to replace")
 	}
+	if m.ReplacePending && m.Batch.Key != "" {
+		v.Invalid("batch_key", "cannot be combined with replace_pending, because a debounced message stands for other producers' work too")
+	}
 	v.Delay("max_delay_ms", m.MaxDelay)
 	switch {
 	case m.MaxDelay <= 0:

@@ -21,7 +21,7 @@ import (
 
 func TestF8ReplayCopiesMembersWithoutTheirBatch(t *testing.T) {
 	h := replicatest.New(t)
-	member := storage.NewMessage{Queue: "q", GroupKey: "g", OrderingKey: "k", ReplacePending: true, Batch: storage.BatchRef{Key: "b"}}
+	member := storage.NewMessage{Queue: "q", GroupKey: "g", OrderingKey: "k", Batch: storage.BatchRef{Key: "b"}}
 	require.NoError(t, replicatest.ErrorOf(h.Enqueue(t.Context(), access.Caller{}, []storage.NewMessage{member, {Queue: "q", AfterBatch: "b"}})))
 	require.Len(t, h.CompleteAll(), 2)
 	res, err := h.Replay(t.Context(), access.Caller{}, replicatest.ReplayAll())
@@ -30,7 +30,7 @@ func TestF8ReplayCopiesMembersWithoutTheirBatch(t *testing.T) {
 	require.Equal(t, admin.SkipCallback, res.Report.Skipped[0].Reason)
 	replayed := h.Snapshot()[0]
 	require.Equal(t, []string{"g", "k"}, []string{replayed.GroupKey, replayed.OrderingKey})
-	require.Equal(t, storage.Flow{ReplacePending: true}, replayed.Flow)
+	require.Zero(t, replayed.Flow)
 }
 
 func TestF6FollowUpsInheritGroupAndBatch(t *testing.T) {

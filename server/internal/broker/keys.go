@@ -70,8 +70,9 @@ func inherit(ms []storage.NewMessage, parent lease.Membership) []storage.NewMess
 			m.GroupInherited = true
 			m.WireBytes += int64(len(m.GroupKey))
 		}
-		// A callback that joined the batch for which it waits would never run.
-		if parent.Batch.Key != "" && m.Batch.Key == "" && !m.LeaveBatch && !api.WaitsFor(m, parent.Batch) {
+		// A callback that joined the batch for which it waits would never run. A debounced message stands
+		// for the work of other producers too, which the batch must neither count nor cancel.
+		if parent.Batch.Key != "" && m.Batch.Key == "" && !m.LeaveBatch && !m.ReplacePending && !api.WaitsFor(m, parent.Batch) {
 			m.Batch = parent.Batch
 			m.BatchInherited = true
 			m.WireBytes += int64(len(m.Batch.Queue) + len(m.Batch.Key))

@@ -110,20 +110,19 @@ func (c *BatchChanges) End(queueID int64, f storage.Flow, state storage.State) {
 	if f.Waits() {
 		c.of(queueID, f.AfterBatch).wait(f, -1)
 	}
-	switch {
-	case state == storage.StateDead:
+	switch state {
+	case storage.StateDead:
 		member.outcome.Dead++
 		return
-	case state == storage.StateCompleted:
+	case storage.StateCompleted:
 		member.outcome.Completed++
-	case !f.ReplacedInBatch:
+	default:
 		member.outcome.Cancelled++
 	}
 	c.Forget(queueID, f)
 }
 
-// Revive records the redrive of a dead message, whose flow becomes [storage.Flow.Revived]. Revive and
-// End together record that a dead message was cancelled.
+// Revive records the redrive of a dead message, whose flow becomes [storage.Flow.Revived].
 func (c *BatchChanges) Revive(queueID int64, f storage.Flow) {
 	member := c.of(f.Batch.QueueID, f.Batch.Key)
 	member.outcome.Dead--
@@ -150,17 +149,6 @@ func (c *BatchChanges) Discard(batch storage.BatchRef, inherited bool) {
 	if inherited {
 		change.inherited++
 	}
-}
-
-// Replace records that a row of the incoming table became a cancelled message, because a newer version
-// had replaced it. It counts as discarded, so that a closed batch cannot refuse it again. The message
-// needs neither Insert nor End. inBatch is its [storage.Flow.ReplacedInBatch].
-func (c *BatchChanges) Replace(m *storage.NewMessage, inBatch bool) {
-	if inBatch {
-		c.Drop(m.Batch)
-		return
-	}
-	c.Discard(m.Batch, m.BatchInherited)
 }
 
 // Refusal returns why the batch refuses a new message that is its member, or its callback if callback

@@ -29,10 +29,9 @@ type Replacement struct {
 	KeepsPlace bool
 }
 
-// Superseded returns the flow of a message that the message by, whose flow is next, replaces.
-func Superseded(old storage.Flow, by storage.Ref, next storage.Flow) storage.Flow {
+// Superseded returns the flow of a message that the message by replaces.
+func Superseded(old storage.Flow, by storage.Ref) storage.Flow {
 	old.ReplacedBy = by
-	old.ReplacedInBatch = old.Batch.Key != "" && old.Batch == next.Batch
 	return old
 }
 

@@ -196,7 +196,6 @@ func (b *batch) decodeRows() (replaced []int, err error) {
 		stored := storage.DecodeFlow(r.encoded.Flow.String)
 		flow := r.Flow()
 		flow.ReplacedBy = stored.ReplacedBy
-		flow.ReplacedInBatch = stored.ReplacedInBatch
 		r.encoded.Flow = column.EncodeFlow(flow)
 		if flow.ReplacedBy != (storage.Ref{}) {
 			r.Payload = nil
@@ -243,10 +242,6 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 		}
 	}
 	replaced = slices.DeleteFunc(replaced, func(i int) bool { return !slices.Contains(b.New, i) })
-	for _, i := range replaced {
-		c.batches.Replace(&b.messages[i], storage.DecodeFlow(b.encoded[i].Flow.String).ReplacedInBatch)
-		b.messages[i].Batch = storage.BatchRef{} // it is counted; the encoded flow still names the batch
-	}
 	if err := b.insertNew(ctx, keys.byName); err != nil {
 		return err
 	}
@@ -256,9 +251,7 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 	}
 	var moves []deadMove
 	for _, i := range replaced {
-		move := b.end(i, storage.StateCancelled, storage.DeadReasonNone)
-		move.ties.flow = sql.NullString{} // its batch has counted it
-		moves = append(moves, move)
+		moves = append(moves, b.end(i, storage.StateCancelled, storage.DeadReasonNone))
 	}
 	if err := c.moveToDead(ctx, b.now, moves); err != nil {
 		return err

@@ -131,15 +131,11 @@ func (b *batch) replaceRefused(ctx context.Context, versions []*version, last ma
 		params := args(arg("queue_id", v.ref.QueueID), arg("name", c.s.engine.Values.Name(v.key)), arg("seq", seq))
 		return queryStep(qReplaceFindRefused, params, func(rows Row) error {
 			var (
-				id                int64
-				flow, queue, name sql.NullString
+				id   int64
+				flow sql.NullString
 			)
-			err := rows.Scan(&id, &flow, &queue, &name)
-			old := storage.DecodeFlow(flow.String)
-			// The row names its batch in columns of its own, and without the id of the home queue.
-			old.Batch = storage.BatchRef{QueueID: v.flow.Batch.QueueID, Queue: queue.String, Key: name.String}
-			old = core.Superseded(old, v.ref, v.flow)
-			old.Batch = storage.BatchRef{}
+			err := rows.Scan(&id, &flow)
+			old := core.Superseded(storage.DecodeFlow(flow.String), v.ref)
 			if old.ReplacePending && !handled[id] {
 				handled[id] = true
 				marked = append(marked, []any{id, old.Encode()})
@@ -184,8 +180,8 @@ func (c *session) supersede(ctx context.Context, versions []*version, now time.T
 		if v.left > 0 {
 			c.wake = core.Earlier(c.wake, now)
 			c.moreReplaced = c.moreReplaced || len(v.old) >= core.MaxReplaced-1
-			// The version may finish first, so the key keeps all that core.Superseded needs of it.
-			left := storage.Flow{ReplacedBy: v.ref, Batch: v.flow.Batch}
+			// The version may finish first, so the key keeps its reference.
+			left := storage.Flow{ReplacedBy: v.ref}
 			later = append(later, []any{v.keyID, left.Encode(), flag(true)})
 		}
 	}
@@ -233,7 +229,7 @@ func (c *session) supersedeLive(ctx context.Context, found map[int64]*version, n
 		if visible != storage.StatePending && (!m.Flow.ReplacePending || visible == storage.StateCompleted) {
 			return nil
 		}
-		t.flow = sql.NullString{String: core.Superseded(m.Flow, v.ref, v.flow).Encode(), Valid: true}
+		t.flow = sql.NullString{String: core.Superseded(m.Flow, v.ref).Encode(), Valid: true}
 		set = append(set, []any{id, t.flow.String, jsonTime(m.ReadyTime)})
 		if state != storage.StatePending {
 			running = append(running, []any{id})
@@ -273,9 +269,7 @@ func (c *session) supersedeDead(ctx context.Context, found map[int64]*version, n
 		}
 		v := found[id]
 		v.left--
-		flow := core.Superseded(storage.DecodeFlow(text), v.ref, v.flow)
-		c.batches.Revive(v.ref.QueueID, flow)
-		c.batches.End(v.ref.QueueID, flow, storage.StateCancelled)
+		flow := core.Superseded(storage.DecodeFlow(text), v.ref)
 		cancelled = append(cancelled, []any{id, flow.Encode()})
 		return nil
 	})
@@ -297,9 +291,7 @@ func (c *session) resumeReplacing(ctx context.Context, keyIDs []int64) error {
 			text string
 		)
 		err := rows.Scan(&v.keyID, &v.key, &text)
-		left := storage.DecodeFlow(text)
-		v.ref = left.ReplacedBy
-		v.flow.Batch = left.Batch
+		v.ref = storage.DecodeFlow(text).ReplacedBy
 		versions = append(versions, &v)
 		return err
 	}), expectStep(qReplaceLater, len(keyIDs), c.ids(keyIDs)))

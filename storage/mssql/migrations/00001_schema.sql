@@ -76,7 +76,7 @@ ALTER TABLE queuebox.deleted_queue SET (LOCK_ESCALATION = DISABLE);
 -- (O7). It has no effect once that message has been redriven or deleted.
 -- A name that starts with U+001D is a group, and the columns from admitted to wake_time hold its
 -- core.GroupState. wake_time is when the key sweep must examine the key. replacing is a flow that
--- names a message, and its batch, that has yet to replace some older messages of the key (DB1).
+-- names a message that has yet to replace some older messages of the key (DB1).
 CREATE TABLE queuebox.ordering_key (
     key_id           bigint IDENTITY NOT NULL,
     queue_id         bigint NOT NULL,
@@ -868,6 +868,8 @@ BEGIN
             THEN N'require_success_without_after_batch: set after_batch too'
         WHEN @replace_pending = 1 AND DATALENGTH(@ordering) = 0
             THEN N'replace_pending_without_ordering_key: set ordering_key too'
+        WHEN @replace_pending = 1 AND DATALENGTH(@batch) > 0 AND COALESCE(@batch_inherited, 0) = 0
+            THEN N'batch_key_and_replace_pending: a debounced message cannot be a member of a batch'
         WHEN @max_delay_ms NOT BETWEEN 0 AND 315360000000 OR (@max_delay_ms > 0 AND @max_delay_ms < @delay_ms)
             THEN N'max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years'
         WHEN @max_delay_ms > 0 AND COALESCE(@replace_pending, 0) = 0
@@ -877,7 +879,8 @@ BEGIN
         SET @member = NULL;
     IF DATALENGTH(@home) = 0
         SET @home = @name;
-    IF DATALENGTH(@batch) = 0
+    -- A debounced message inherits no batch (F6).
+    IF DATALENGTH(@batch) = 0 OR @replace_pending = 1
         SELECT @batch = NULL, @home = NULL;
     -- The arguments without a column are stored as storage.Flow.
     IF DATALENGTH(@awaited) > 0

@@ -181,17 +181,14 @@ SELECT @@ROWCOUNT AS changed;
 -- The read of the waiting rows skips those of open client transactions, and so also a row that is
 -- being retried or refused. The read before it waits for the retry, and the one after it for the
 -- refusal. A union would not run them in this order.
-DECLARE @found TABLE (
-    id bigint NOT NULL, flow nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
-    batch_queue varbinary(255) NULL, batch_key varbinary(255) NULL
-);
-INSERT INTO @found (id, flow, batch_queue, batch_key)
+DECLARE @found TABLE (id bigint NOT NULL, flow nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL);
+INSERT INTO @found (id, flow)
 {{older_rows 1 "wait"}}
 OPTION (FORCE ORDER);
-INSERT INTO @found (id, flow, batch_queue, batch_key)
+INSERT INTO @found (id, flow)
 {{older_rows 0 "skip"}}
 OPTION (FORCE ORDER);
-INSERT INTO @found (id, flow, batch_queue, batch_key)
+INSERT INTO @found (id, flow)
 {{older_rows 1 "wait"}}
 OPTION (FORCE ORDER);
-SELECT f.id, f.flow, f.batch_queue, f.batch_key FROM @found AS f;
+SELECT f.id, f.flow FROM @found AS f;

@@ -61,7 +61,7 @@ CREATE TABLE IF NOT EXISTS deleted_queue (
 -- (O7). It has no effect once that message has been redriven or deleted.
 -- A name that starts with U+001D is a group, and the columns from admitted to wake_time hold its
 -- core.GroupState. wake_time is when the key sweep must examine the key. replacing is a flow that
--- names a message, and its batch, that has yet to replace some older messages of the key (DB1).
+-- names a message that has yet to replace some older messages of the key (DB1).
 CREATE TABLE IF NOT EXISTS ordering_key (
     key_id           BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id         BIGINT NOT NULL,
@@ -888,12 +888,17 @@ BEGIN
             THEN 'require_success_without_after_batch: set after_batch too'
         WHEN v_replace_pending AND v_ordering_key = ''
             THEN 'replace_pending_without_ordering_key: set ordering_key too'
+        WHEN v_replace_pending AND v_batch_key IS NOT NULL AND NOT v_batch_inherited
+            THEN 'batch_key_and_replace_pending: a debounced message cannot be a member of a batch'
         WHEN v_max_delay_ms NOT BETWEEN 0 AND 315360000000 OR (v_max_delay_ms > 0 AND v_max_delay_ms < v_delay_ms)
             THEN 'max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years'
         WHEN v_max_delay_ms > 0 AND NOT v_replace_pending
             THEN 'max_delay_without_replace_pending: set replace_pending too'
     END);
-    IF v_batch_key IS NOT NULL THEN
+    IF v_replace_pending THEN
+        -- A debounced message inherits no batch (F6).
+        SET v_batch_key = NULL, v_batch_queue = NULL;
+    ELSEIF v_batch_key IS NOT NULL THEN
         SET v_batch_queue = COALESCE(v_batch_queue, p_queue);
     END IF;
     -- The options without a column are stored as storage.Flow.

@@ -631,6 +631,8 @@ BEGIN
             THEN 'after_batch_is_own_batch: a callback cannot be a member of the batch that it waits for'
         WHEN require_success AND after_batch IS NULL THEN 'require_success_without_after_batch: set after_batch too'
         WHEN replace_pending AND coalesce(ordering_key, '') = '' THEN 'replace_pending_without_ordering_key: set ordering_key too'
+        WHEN replace_pending AND batch_key IS NOT NULL AND batch_inherited IS NOT TRUE
+            THEN 'batch_key_and_replace_pending: a debounced message cannot be a member of a batch'
         WHEN max_delay_ms <> 0 AND replace_pending IS NOT TRUE THEN 'max_delay_without_replace_pending: set replace_pending too'
         WHEN max_delay_ms <> 0 AND max_delay_ms NOT BETWEEN coalesce(delay_ms, 0) AND 315360000000
             THEN 'max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years'
@@ -651,7 +653,11 @@ BEGIN
         -- Leave room for the fields that are set later, as column.DecodeIncoming does.
         wire := wire + octet_length(flow) + 200;
     END IF;
-    IF batch_key IS NOT NULL THEN
+    IF replace_pending THEN
+        -- A debounced message inherits no batch (F6).
+        batch_key := NULL;
+        batch_queue := NULL;
+    ELSIF batch_key IS NOT NULL THEN
         batch_queue := coalesce(batch_queue, queue);
     END IF;
     IF coalesce(idempotency_key, '') = '' THEN

@@ -77,8 +77,7 @@ CROSS JOIN LATERAL (
     UNION ALL
     SELECT 4, i.seq, i.xid::text, i.flow, NULL, NULL, NULL, NULL, NULL
     FROM (
-        SELECT i.seq, i.xid, jsonb_set(i.flow::jsonb, '{batch}', jsonb_build_object('queue', i.batch_queue, 'key', i.batch_key,
-            'queue_id', (SELECT q.queue_id FROM queuebox.queue q WHERE q.name = i.batch_queue)))::text AS flow
+        SELECT i.seq, i.xid, i.flow
         FROM queuebox.incoming i
         WHERE i.queue = (SELECT q.name FROM queuebox.queue q WHERE q.queue_id = v.queue_id) AND i.ordering_key = v.name
           AND i.seq < v.seq AND {{is_debounced "i"}} AND NOT {{is_superseded "i"}}

@@ -63,7 +63,7 @@ CREATE TABLE deleted_queue (
 -- (O7). It has an effect only while that message is dead and the queue uses BLOCK_ON_DEAD.
 -- A name that starts with U+001D is a group, and the columns from admitted to wake_time hold its
 -- core.GroupState. wake_time is when the key sweep must examine the key. replacing is a flow that
--- names a message, and its batch, that has yet to replace some older messages of the key (DB1).
+-- names a message that has yet to replace some older messages of the key (DB1).
 CREATE TABLE ordering_key (
     key_id          INTEGER PRIMARY KEY AUTOINCREMENT,
     queue_id        INTEGER NOT NULL,
@@ -450,6 +450,8 @@ BEGIN
             THEN RAISE(ABORT, 'queuebox: require_success_without_after_batch: set after_batch too')
         WHEN new.replace_pending AND coalesce(new.ordering_key, '') = ''
             THEN RAISE(ABORT, 'queuebox: replace_pending_without_ordering_key: set ordering_key too')
+        WHEN new.replace_pending AND new.batch_key <> '' AND NOT coalesce(new.batch_inherited, 0)
+            THEN RAISE(ABORT, 'queuebox: batch_key_and_replace_pending: a debounced message cannot be a member of a batch')
         WHEN new.max_delay_ms NOT BETWEEN 0 AND 315360000000 OR (new.max_delay_ms > 0 AND new.max_delay_ms < new.delay_ms)
             THEN RAISE(ABORT, 'queuebox: max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years')
         WHEN new.max_delay_ms > 0 AND NOT coalesce(new.replace_pending, 0)
@@ -509,7 +511,10 @@ BEGIN
             json_object('replace_pending', json('true'), 'max_delay_ms', max_delay_ms),
             json_object('after_batch', after_batch, 'require_success', json(iif(require_success, 'true', 'false')))),
         '$.group_inherited', json(iif(group_inherited, 'true', 'false')),
-        '$.batch_inherited', json(iif(batch_inherited, 'true', 'false')))
+        '$.batch_inherited', json(iif(batch_inherited, 'true', 'false'))),
+        -- A debounced message inherits no batch (F6).
+        batch_key = iif(replace_pending, NULL, batch_key),
+        batch_queue = iif(replace_pending, NULL, batch_queue)
     WHERE id = new.id;
 END;
 -- +goose StatementEnd

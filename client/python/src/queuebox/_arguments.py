@@ -173,6 +173,8 @@ def check_flow(r: EnqueueRequest, path: str) -> None:
         raise invalid(path + "leave_batch", "cannot be combined with batch_key")
     if r.replace_pending and not r.ordering_key:
         raise invalid(path + "replace_pending", "requires ordering_key")
+    if r.replace_pending and r.batch_key:
+        raise invalid(path + "batch_key", "cannot be combined with replace_pending")
     if r.max_delay_ms and not r.replace_pending:
         raise invalid(path + "max_delay", "requires replace_pending")
     if 0 < r.max_delay_ms < r.delay_ms:

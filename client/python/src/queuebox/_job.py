@@ -184,7 +184,7 @@ class Job(Generic[T]):
         """Adds a message that is enqueued atomically with the completion. The limit is 1,000.
 
         It joins this job's group and batch, unless it names others or sets `leave_group` or
-        `leave_batch`.
+        `leave_batch`. A debounced message inherits no batch.
         """
         if self._in_transaction:
             raise unusable("call follow_up before complete_in, or use enqueue_in")

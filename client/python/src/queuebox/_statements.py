@@ -159,7 +159,8 @@ def _inherited(follow_up: EnqueueRequest, parent: Message) -> dict[str, Any]:
         arguments.update(group_key=parent.group_key, group_inherited=True)
     # As a member, a callback of the parent's batch would wait for itself.
     awaits = (follow_up.queue, follow_up.after_batch) == (parent.batch_queue, parent.batch_key)
-    if parent.batch_key and not (follow_up.batch_key or follow_up.leave_batch or awaits):
+    leaves = follow_up.leave_batch or follow_up.replace_pending
+    if parent.batch_key and not (follow_up.batch_key or leaves or awaits):
         arguments.update(
             batch_key=parent.batch_key, batch_queue=parent.batch_queue, batch_inherited=True
         )

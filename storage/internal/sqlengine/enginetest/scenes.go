@@ -226,7 +226,7 @@ func (x *exercise) debounce(ctx context.Context, q storage.Queue) {
 	x.enqueue(ctx, q, member)
 	x.enqueue(ctx, q, member)
 
-	options := map[string]any{"ordering_key": "sql", "replace_pending": true, "max_delay_ms": 1000, "batch_key": "batch"}
+	options := map[string]any{"ordering_key": "sql", "replace_pending": true, "max_delay_ms": 1000}
 	x.enqueueSQL(ctx, q.Name, options)
 	x.ingest(ctx, 100, "refused")
 	x.enqueueSQL(ctx, q.Name, options)

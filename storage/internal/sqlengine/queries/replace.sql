@@ -47,7 +47,7 @@ FROM {{list "id bigint, flow json_text"}}
 {{join}} queuebox.dead AS m {{seek "dead_pk" "write"}} ON m.id = j.id
 
 -- part: older_rows refused access
-SELECT i.id, i.flow, i.batch_queue, i.batch_key
+SELECT i.id, i.flow
 FROM queuebox.queue AS q {{seek "queue_pk" "dirty"}}
 {{join}} queuebox.incoming AS i {{seek "incoming_key" $access}}
     ON i.refused = {{$refused}} AND i.queue = q.name AND i.ordering_key = :name AND i.id < :seq

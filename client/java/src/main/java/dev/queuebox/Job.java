@@ -195,7 +195,7 @@ public sealed class Job<T> permits Claim {
    * Adds a message that is enqueued atomically with this job's completion, and not otherwise. A job
    * can have up to 1,000. Add them before calling {@link JobQueue#completeIn}. It joins this job's
    * group and batch, unless it names others or sets {@link NewMessage#leaveGroup} or {@link
-   * NewMessage#leaveBatch}.
+   * NewMessage#leaveBatch}. A debounced message inherits no batch.
    */
   public <F> void followUpMessage(JobQueue<F, ?> queue, NewMessage<? extends F> message) {
     lease.requireHeld();

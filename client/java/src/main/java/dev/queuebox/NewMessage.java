@@ -184,6 +184,8 @@ public final class NewMessage<T> {
       throw Errors.invalid(fieldPrefix + "leave_batch", "cannot be combined with batch_key");
     } else if (options.getReplacePending() && !ordered) {
       throw Errors.invalid(fieldPrefix + "replace_pending", "requires ordering_key");
+    } else if (options.getReplacePending() && !options.getBatchKey().isEmpty()) {
+      throw Errors.invalid(fieldPrefix + "batch_key", "cannot be combined with replace_pending");
     } else if (maxDelayMs > 0 && !options.getReplacePending()) {
       throw Errors.invalid(fieldPrefix + "max_delay_ms", "requires replace_pending");
     } else if (maxDelayMs > 0 && maxDelayMs < options.getDelayMs()) {

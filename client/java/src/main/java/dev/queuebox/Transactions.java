@@ -111,7 +111,7 @@ final class Transactions {
     boolean awaits =
         followUp.getAfterBatch().equals(parent.getBatchKey())
             && followUp.getQueue().equals(parent.getBatchQueue());
-    if (!parent.getBatchKey().isEmpty() && !ownBatch && !awaits) {
+    if (!parent.getBatchKey().isEmpty() && !ownBatch && !awaits && !followUp.getReplacePending()) {
       arguments.put("batch_key", parent.getBatchKey());
       arguments.put("batch_queue", parent.getBatchQueue());
       arguments.put("batch_inherited", true);
