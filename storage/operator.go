@@ -61,6 +61,10 @@ type RevokeResult struct {
 // CancelMessages may receive.
 const MaxChange = 250
 
+// MaxChangeBytes limits the payload bytes that one such call changes. The call leaves out the newest
+// messages beyond that, but never the first.
+const MaxChangeBytes = 4 << 20
+
 // RedriveParams is the input to [Operator.Redrive].
 type RedriveParams struct {
 	QueueID  int64

@@ -51,17 +51,11 @@ func TestF1BatchesAcrossQueuesAndReplicas(t *testing.T) {
 			}})
 			require.NoError(t, err)
 		}
-		var cancelled *queueboxv1.CancelBatchResponse
-		var err error
-		for more := true; more; more = cancelled.GetMore() {
-			cancelled, err = b.CancelBatch(ctx, &queueboxv1.CancelBatchRequest{Queue: "publish", BatchKey: "aborted", ResumeToken: cancelled.GetResumeToken()})
-			require.NoError(t, err)
-		}
-		require.EqualValues(t, 1, cancelled.GetBatch().GetCancelledCount())
+		require.EqualValues(t, 1, cancelBatch(t, b, "publish", "aborted").GetCancelledCount())
 
 		done := completion("read", claimSoon(t, a, "read", time.Hour))
 		done.FollowUps = []*queueboxv1.EnqueueRequest{{Queue: "write"}}
-		_, err = b.Complete(ctx, done)
+		_, err := b.Complete(ctx, done)
 		require.NoError(t, err)
 		progress, err := a.GetBatch(ctx, &queueboxv1.GetBatchRequest{Queue: "publish", BatchKey: "kept"})
 		require.NoError(t, err)

@@ -16,7 +16,7 @@ import (
 // previewFlags are shared by the commands that count messages and then change them.
 type previewFlags struct {
 	DryRun bool  `help:"Show what would change, and change nothing."`
-	Max    int32 `default:"0" placeholder:"N" help:"Maximum number of messages to change. 0 means all that match."`
+	Max    int32 `default:"0" placeholder:"N" help:"Maximum number of messages to change. 0 means all that match. Among pending messages, purge and cancel take waiting callbacks and then the newest."`
 	Yes    bool  `short:"y" help:"Skip the confirmation prompt."`
 }
 
@@ -266,7 +266,7 @@ func formatSkip(reason queueboxv1.SkipReason) string {
 	case queueboxv1.SkipReason_SKIP_REASON_CALLBACK:
 		return "skipped (a callback, whose copy would have no batch to wait for)"
 	case queueboxv1.SkipReason_SKIP_REASON_OBSOLETE:
-		return "skipped (replaced by a newer version, or a callback of a cancelled batch)"
+		return "skipped (replaced by a newer version, or part of a cancelled batch; purge instead)"
 	default:
 		return "skipped (" + plainName("SKIP_REASON_", reason.String()) + ")"
 	}

@@ -15,7 +15,7 @@ type rescheduleCmd struct {
 	AllPending   bool           `group:"Filter" help:"Same as --all."`
 	Delay        *time.Duration `xor:"when" placeholder:"DURATION" help:"Postpone the messages until this long from now."`
 	At           *timeFlag      `xor:"when" placeholder:"TIME" help:"Postpone the messages until this time, such as 2026-11-30T07:00:00Z."`
-	AllowEarlier bool           `help:"With --delay or --at, also move the messages that are due after the new time."`
+	AllowEarlier bool           `help:"Also move scheduled messages or, with --delay or --at, all that are due after the new time."`
 	bulkFlags
 	connection
 }

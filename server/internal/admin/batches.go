@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -174,7 +175,7 @@ func (bc *batchCancel) work(ctx context.Context, steps []batchStep) (resumeToken
 	for i := range steps {
 		if steps[i].id != bc.cursor.step {
 			bc.cursor.step = steps[i].id
-			bc.cursor.after = 0
+			bc.cursor.before = 0
 		}
 		if i > 0 && !bc.now().Before(bc.deadline) {
 			return bc.cursor.String(), nil
@@ -201,18 +202,19 @@ func (bc *batchCancel) runStep(ctx context.Context, s *batchStep) (more bool, _ 
 	if err := r.beginChanges(ctx); err != nil {
 		return false, err
 	}
-	r.state.After = max(s.filter.After, bc.cursor.after)
+	r.state.After = s.filter.After
+	r.state.Before = cmp.Or(bc.cursor.before, r.state.Before)
 	res, err := r.serve(ctx)
 	bc.count += res.Count
-	bc.cursor.after = r.settled.After
+	bc.cursor.before = r.settled.Before
 	bc.cursor.locked = bc.cursor.locked || r.state.skippedFor(SkipLocked) > 0
 	return res.More, err
 }
 
 // batchCursor is the content of CancelBatch's resume token. Like a [runToken], it carries no authority.
 type batchCursor struct {
-	// step is the id of a [batchStep], and after the last position that it has dealt with.
-	step, after int64
+	// step is the id of a [batchStep], and before the lowest position that it has dealt with, or 0.
+	step, before int64
 	// locked reports that a locked message was skipped, so that another pass must follow.
 	locked bool
 }
@@ -221,15 +223,15 @@ const batchCursorFormat = "b%d.%d.%t"
 
 // String returns the token.
 func (c batchCursor) String() string {
-	return fmt.Sprintf(batchCursorFormat, c.step, c.after, c.locked)
+	return fmt.Sprintf(batchCursorFormat, c.step, c.before, c.locked)
 }
 
 func parseBatchCursor(v *api.Validator, token string) (c batchCursor) {
 	if token == "" {
 		return c
 	}
-	_, _ = fmt.Sscanf(token, batchCursorFormat, &c.step, &c.after, &c.locked) // the comparison finds any error
-	if c.String() != token || min(c.step, c.after) < 0 {
+	_, _ = fmt.Sscanf(token, batchCursorFormat, &c.step, &c.before, &c.locked) // the comparison finds any error
+	if c.String() != token || min(c.step, c.before) < 0 {
 		v.Malformed("resume_token")
 	}
 	return c

@@ -194,3 +194,29 @@ func TestF4RedriveReportsALockedMessageOnce(t *testing.T) {
 		})
 	}
 }
+
+func TestPurge_WithALimitDeletesWhatItsPreviewShows(t *testing.T) {
+	h := replicatest.New(t)
+	addMembers(h, "q", 1)
+	sent, err := h.Enqueue(t.Context(), access.Caller{}, []storage.NewMessage{{Queue: "q", AfterBatch: "b"}, {Queue: "q"}, {Queue: "q"}})
+	require.NoError(t, err)
+	h.Drain() // every call now ends after one page
+	req := admin.BulkRequest{Queue: "q", All: true, MaxMessages: 2}
+	var shown []storage.Ref
+	for _, req.DryRun = range []bool{true, false} {
+		res := admin.BulkResult{More: true}
+		for res.More {
+			res, err = h.Purge(t.Context(), access.Caller{}, req)
+			require.NoError(t, err)
+			req.ResumeToken = res.ResumeToken
+			for _, m := range res.Report.Sample {
+				shown = append(shown, m.Ref)
+			}
+		}
+		require.EqualValues(t, 2, res.Report.Count)
+	}
+	require.Equal(t, []storage.Ref{sent.Items[0].Ref, sent.Items[2].Ref}, shown)
+	for _, m := range h.Snapshot() {
+		require.NotContains(t, shown, m.Ref)
+	}
+}

@@ -62,17 +62,11 @@ func (r *run) redriveOperation(ctx context.Context, change func(context.Context,
 	}
 }
 
-// skipRedrive returns the reason why storage would leave the dead letter m alone, or zero.
+// skipRedrive returns the reason why the dead letter m must not run again, or zero.
 func (r *run) skipRedrive(ctx context.Context, m *storage.Message) SkipReason {
-	if m.Flow.ReplacedBy != (storage.Ref{}) {
-		return SkipObsolete
-	}
-	if m.Flow.AfterBatch == "" {
-		return 0
-	}
-	// Storage checks this too, so a failure to read the batch only loses the reason.
+	replaced := m.Flow.ReplacedBy != storage.Ref{}
 	awaited := storage.BatchRef{QueueID: r.queue.ID, Queue: r.queue.Name, Key: m.Flow.AfterBatch}
-	if b, err := r.broker.ReadBatch(ctx, awaited); err == nil && b.Cancelled {
+	if replaced || r.batch(ctx, m.Flow.Batch).Cancelled || r.batch(ctx, awaited).Cancelled {
 		return SkipObsolete
 	}
 	return 0
@@ -162,6 +156,7 @@ func (a *Admin) Purge(ctx context.Context, c access.Caller, req BulkRequest) (re
 		change:  r.purge,
 		changed: func(m *storage.Message, _ time.Time) bool { return m == nil },
 	}
+	r.takeCallbacksFirst(ctx)
 	// A filter that names no state may match claimed messages, which the account then shows.
 	if len(req.Filter.States)+len(req.Filter.Statuses) > 0 {
 		r.op.eligible = []storage.State{storage.StatePending, storage.StateCompleted, storage.StateDead, storage.StateCancelled}
@@ -213,6 +208,7 @@ func (a *Admin) CancelMessages(ctx context.Context, c access.Caller, req BulkReq
 	defer func() { a.auditBulk(ctx, c, req, res, err) }()
 	r := &run{Admin: a, caller: c, req: req}
 	r.op = r.cancelOperation()
+	r.takeCallbacksFirst(ctx)
 	if err := r.open(ctx, &api.Validator{}); err != nil {
 		return res, err
 	}
@@ -242,7 +238,8 @@ type RescheduleRequest struct {
 	Delay time.Duration
 	// AvailableTime cannot be combined with Delay. A past time means now, and requires AllowEarlier.
 	AvailableTime time.Time
-	// AllowEarlier applies Delay or AvailableTime also to the messages that are due after it.
+	// AllowEarlier applies Delay or AvailableTime also to the messages that are due after it. Without
+	// those, it includes the scheduled messages that the filter names neither by id nor by status.
 	AllowEarlier bool
 }
 
@@ -279,7 +276,7 @@ func (a *Admin) Reschedule(ctx context.Context, c access.Caller, req RescheduleR
 		unblocks: req.Delay > 0 || !req.AvailableTime.IsZero(),
 		eligible: []storage.State{storage.StatePending},
 		skip: func(m *storage.Message, now time.Time) SkipReason {
-			return skipReschedule(m, req.readyTime(&r.state), req.AllowEarlier, now)
+			return req.skip(m, req.readyTime(&r.state), now)
 		},
 		change: func(ctx context.Context, ms []storage.Message) (storage.BatchResult, error) {
 			return a.db.Reschedule(ctx, storage.RescheduleParams{QueueID: r.queue.ID, Messages: ms, ReadyTime: req.readyTime(&r.state)})
@@ -314,12 +311,15 @@ func (req *RescheduleRequest) readyTime(s *runState) time.Time {
 	return ready.Add(time.Millisecond - 1).Truncate(time.Millisecond)
 }
 
-// skipReschedule returns the reason not to give m the ready time, or zero (M4).
-func skipReschedule(m *storage.Message, ready time.Time, allowEarlier bool, now time.Time) SkipReason {
+// skip returns the reason not to give m the ready time, or zero (M4).
+func (req *RescheduleRequest) skip(m *storage.Message, ready, now time.Time) SkipReason {
+	named := len(req.Filter.MessageIDs) > 0 || slices.Contains(req.Filter.Statuses, storage.StatusScheduled)
 	switch {
 	case m.ReadyTime.Equal(ready), !ready.After(now) && !m.Delayed(now):
 		return SkipAlreadyDue
-	case !ready.IsZero() && !allowEarlier && m.Delayed(now) && m.ReadyTime.After(ready):
+	case ready.IsZero() && !req.AllowEarlier && !named && m.Attempt == 0: // scheduled, even if it is blocked too
+		return SkipDueLater
+	case !ready.IsZero() && !req.AllowEarlier && m.Delayed(now) && m.ReadyTime.After(ready):
 		return SkipDueLater
 	case !m.ExpireTime.IsZero() && !m.ExpireTime.After(api.Later(ready, now)):
 		return SkipWouldExpire

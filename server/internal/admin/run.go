@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"time"
@@ -68,9 +69,11 @@ type operation struct {
 	// unblocks reports that change may end the wait of later messages with the same key or group.
 	unblocks bool
 	// pass, if set, returns the pass in which to change a message. The run makes pass 0 over all its
-	// messages, and then those of the higher passes that it needs. It ignores a message whose pass has
-	// ended. pass excludes unblocks.
+	// messages, and those of the other passes that it needs, in ascending order. It ignores a message
+	// whose pass has ended.
 	pass func(m *storage.Message) int
+	// firstPass, if set, returns the pass with which the changes begin, which is 0 or lower.
+	firstPass func(ctx context.Context) (int, error)
 	// needsTotal makes the run count its messages before it changes any.
 	needsTotal bool
 	// visit, if set, receives each message, or returns false to leave it for the next call.
@@ -95,6 +98,10 @@ type run struct {
 	deadline     time.Time
 	// full reports that the response has no room for another message.
 	full bool
+	// batches holds the records that were read for the current page, and batchErr the first failure to
+	// read one. See [run.batch].
+	batches  map[storage.BatchRef]storage.Batch
+	batchErr error
 }
 
 // open validates the request, looks up its queue and starts or resumes the run. The error for an
@@ -178,6 +185,9 @@ func (r *run) start(ctx context.Context, binding uint64, mayMatch bool) error {
 		r.state.End = newest.Messages[0].Ref.Position + 1
 	}
 	r.state.Before = r.state.End
+	if r.previewsLimit() {
+		r.state.Pass = innermostPass
+	}
 	return err
 }
 
@@ -251,7 +261,13 @@ func (r *run) beginChanges(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.state = r.state.rewound(now)
+	next := r.state.rewound(now)
+	if r.op.firstPass != nil {
+		if next.Pass, err = r.op.firstPass(call); err != nil {
+			return err
+		}
+	}
+	r.state = next
 	r.expireJournals(call)
 	return nil
 }
@@ -277,11 +293,20 @@ func (r *run) nextPage(ctx context.Context) error {
 		p.Limit = readPage
 		p.Preview = r.sampling() && r.access.MayRead(r.caller, r.queue.Name)
 	}
+	if r.state.Pass < 0 && len(p.Statuses) == 0 {
+		p.States = []storage.State{storage.StatePending}
+		p.Statuses = []storage.Status{storage.StatusBlocked} // as every waiting callback is
+	}
 	page, err := r.list(ctx, p)
 	if err != nil {
 		return err
 	}
+	clear(r.batches)
 	batch := r.advance(&page)
+	if r.batchErr != nil {
+		r.state = r.settled
+		return r.batchErr
+	}
 	if len(batch) == 0 && !r.state.DryRun {
 		_, err = r.checkOwner(ctx) // another call may have emptied the page
 	}
@@ -298,10 +323,29 @@ func (r *run) nextPage(ctx context.Context) error {
 	return r.changeAll(ctx, batch, false)
 }
 
-// newestFirst reports whether the run goes backward. Otherwise its own changes would give blocked
-// messages that it has yet to visit a status that it selects, although its preview excluded them.
+// newestFirst reports whether the run goes backward. Otherwise its own changes would unblock messages
+// that it has yet to visit. Workers would claim those, or they would enter a status that the run
+// selects, although its preview excluded them.
 func (r *run) newestFirst() bool {
-	return r.op.unblocks && len(r.filter.Statuses) > 0 && slices.Contains(r.filter.States, storage.StatePending)
+	return r.op.unblocks && slices.Contains(r.filter.States, storage.StatePending)
+}
+
+// batch returns the record of a batch, which is zero if there is none. It reads each record once for a
+// page. After a failure it sets batchErr, and the page must not be changed.
+func (r *run) batch(ctx context.Context, ref storage.BatchRef) storage.Batch {
+	b, known := r.batches[ref]
+	if known || ref.Key == "" || r.batchErr != nil {
+		return b
+	}
+	b, err := r.broker.ReadBatch(ctx, ref)
+	if !errors.Is(err, storage.ErrBatchNotFound) {
+		r.batchErr = err
+	}
+	if r.batches == nil {
+		r.batches = map[storage.BatchRef]storage.Batch{}
+	}
+	r.batches[ref] = b
+	return b
 }
 
 // sampling reports whether the next message belongs to the sample of a dry run.
@@ -310,7 +354,11 @@ func (r *run) sampling() bool { return r.req.DryRun && r.state.Count < sampleSiz
 // advance moves the cursor through a page, as far as the limit and the response allow. It returns
 // the messages to change.
 func (r *run) advance(page *storage.ListMessagesResult) (batch []storage.Message) {
+	var bytes int64
 	for i := range page.Messages {
+		if len(r.batches) > 2 && !r.now().Before(r.deadline) {
+			return batch // each further message may need to read two more records
+		}
 		m := &page.Messages[i]
 		pass := r.passOf(m)
 		switch reason := r.skipReason(m, page.Now); {
@@ -324,8 +372,11 @@ func (r *run) advance(page *storage.ListMessagesResult) (batch []storage.Message
 			return batch
 		case reason != 0:
 			r.state.skip(reason, m.Ref)
+		case len(batch) > 0 && r.newestFirst() && bytes+m.PayloadBytes > storage.MaxChangeBytes:
+			return batch // storage would split a larger batch, and begin with its oldest messages
 		case !r.state.DryRun:
 			batch = append(batch, *m)
+			bytes += m.PayloadBytes
 		case r.op.visit != nil && !r.op.visit(m):
 			r.full = true
 			return nil
@@ -341,7 +392,7 @@ func (r *run) advance(page *storage.ListMessagesResult) (batch []storage.Message
 	switch {
 	case page.Next != 0:
 		r.state.moveTo(page.Next, r.newestFirst())
-	case len(batch) > 0 && r.state.Pass+r.state.NextPass > 0:
+	case len(batch) > 0 && (r.state.Pass != 0 || r.state.NextPass != 0):
 		// The changes belong to this pass and may need another, so the next, empty page ends it.
 	default:
 		r.state.endPass()
@@ -350,10 +401,14 @@ func (r *run) advance(page *storage.ListMessagesResult) (batch []storage.Message
 }
 
 func (r *run) passOf(m *storage.Message) int {
-	if r.op.pass == nil || r.state.DryRun {
+	switch {
+	case r.previewsLimit() && waits(m):
+		return innermostPass
+	case r.op.pass == nil || r.state.DryRun:
 		return 0
+	default:
+		return r.op.pass(m)
 	}
-	return r.op.pass(m)
 }
 
 func (r *run) skipReason(m *storage.Message, now time.Time) SkipReason {

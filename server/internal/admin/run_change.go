@@ -49,6 +49,9 @@ func (r *run) changeAll(ctx context.Context, ms []storage.Message, recovered boo
 
 // skipUnchanged reports a matching message as skipped, unless the run will list it again.
 func (r *run) skipUnchanged(reason SkipReason, m *storage.Message) {
+	if r.state.Pass < 0 {
+		return
+	}
 	if pass := r.laterPass(m); pass > 0 {
 		r.state.needPass(pass)
 		return
@@ -104,13 +107,14 @@ func (r *run) listAgain(ctx context.Context, refs []storage.Ref, recovered bool)
 			r.state.Count++
 		case m == nil || r.arrivedLater(m, now):
 			r.state.skip(SkipChanged, ref)
+		case r.state.Pass < 0 && !m.Flow.Waits(): // it was released, so it belongs to pass 0
 		case r.skipReason(m, now) != 0:
 			r.skipUnchanged(r.skipReason(m, now), m)
 		default:
 			again = append(again, *m)
 		}
 	}
-	return again, nil
+	return again, r.batchErr
 }
 
 // lookUp returns those of the messages that match p, and the database time if there are any.

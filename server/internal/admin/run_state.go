@@ -114,11 +114,12 @@ func (s *runState) needPass(pass int) {
 
 // endPass starts the next pass, or ends the run.
 func (s *runState) endPass() {
-	s.Done = s.NextPass == 0
+	s.Done = s.Pass >= 0 && s.NextPass == 0
 	if !s.Done {
 		s.Pass = s.NextPass
 		s.NextPass = 0
 		s.After = 0
+		s.Before = s.End
 	}
 }
 
@@ -152,6 +153,7 @@ func (s *runState) report(sample []storage.Message) Report {
 		r.FractionDone = 1
 	case s.Count < s.Total:
 		r.FractionDone = float64(s.Count) / float64(s.Total)
+	case s.Pass < 0: // the earlier passes usually have few messages
 	case s.Pass > 0:
 		r.FractionDone = 0.99 // the later passes usually have few messages
 	case s.First <= s.After && s.After < s.Before && s.Before <= s.End:

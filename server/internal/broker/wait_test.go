@@ -259,7 +259,7 @@ func TestM4RescheduleWakesWaitingClaim(t *testing.T) {
 		time.Sleep(3333 * time.Millisecond) // ends between two polls
 		began := time.Now()
 		pending := admin.BulkRequest{Queue: "q", Filter: api.Filter{States: []storage.State{storage.StatePending}}, All: true}
-		require.NoError(t, replicatest.ErrorOf(h.Reschedule(t.Context(), access.Caller{}, admin.RescheduleRequest{BulkRequest: pending})))
+		require.NoError(t, replicatest.ErrorOf(h.Reschedule(t.Context(), access.Caller{}, admin.RescheduleRequest{BulkRequest: pending, AllowEarlier: true})))
 		<-claimed
 		require.Zero(t, time.Since(began), "the claim must not wait for a poll")
 	})

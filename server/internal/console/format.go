@@ -193,7 +193,7 @@ func skipLabel(r admin.SkipReason) string {
 	case admin.SkipCallback:
 		return "a callback, whose copy would have no batch to wait for"
 	case admin.SkipObsolete:
-		return "replaced by a newer version, or a callback of a cancelled batch"
+		return "replaced by a newer version, or part of a cancelled batch; purge instead"
 	default:
 		return ""
 	}

@@ -10,7 +10,7 @@ import (
 
 // TxBytes limits the payload bytes that one maintenance or operator transaction moves, so that
 // it does not keep rows locked for long.
-const TxBytes = 4 << 20
+const TxBytes = storage.MaxChangeBytes
 
 // Fit returns the length of the longest prefix of rows that stays within maxRows and maxBytes. The
 // first row is always included, whatever its size.
