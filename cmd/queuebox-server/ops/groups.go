@@ -143,14 +143,21 @@ func withPause(all overrides, group string, paused bool) overrides {
 	return edited
 }
 
-// withPauses returns limits with the pauses of current.
-func withPauses(limits, current overrides) overrides {
+// withLimits returns current with new limits for the groups in limits, or without any limit if limits
+// is empty. Every group keeps its pause.
+func withLimits(current, limits overrides) overrides {
+	edited := overrides{}
+	if len(limits) > 0 {
+		maps.Copy(edited, current)
+	}
+	maps.Copy(edited, limits)
+	maps.DeleteFunc(edited, func(_ string, limit *queueboxv1.GroupLimit) bool { return !hasLimit(limit) })
 	for group, limit := range current {
 		if limit.GetPaused() {
-			limits = withPause(limits, group, true)
+			edited = withPause(edited, group, true)
 		}
 	}
-	return limits
+	return edited
 }
 
 func hasLimit(l *queueboxv1.GroupLimit) bool {

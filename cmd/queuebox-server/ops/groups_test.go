@@ -34,7 +34,8 @@ func TestPausesAndLimitsOfGroupsLeaveEachOtherAlone(t *testing.T) {
 	require.Equal(t, "jobs group a is paused; existing claims can still be settled\n", b.ok("groups", "pause", "jobs", "a"))
 	b.ok("groups", "pause", "jobs", "")
 	require.Regexp(t, `overrides +a=2,0.5 b=3\npaused groups +\(default\) a\n`, b.ok("queues", "get", "jobs"))
-	require.Regexp(t, `overrides +a=7\npaused groups +\(default\) a\n`, b.ok("queues", "update", "jobs", "--group-override=a=7"))
+	require.Regexp(t, `overrides +a=7 b=3\npaused groups +\(default\) a\n`, b.ok("queues", "update", "jobs", "--group-override=a=7"))
+	require.Regexp(t, `overrides +a=7\npaused groups +\(default\) a\n`, b.ok("queues", "update", "jobs", "--group-override=b=0", "--group-override==0"))
 	requireFailure(t, b.run("queues", "update", "jobs", "--group-override=a=8", "--etag=stale").err, "etag")
 
 	b.ok("groups", "resume", "jobs", "a")

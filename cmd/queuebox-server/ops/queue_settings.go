@@ -42,7 +42,7 @@ type settingsFlags struct {
 
 	MaxInFlightPerGroup        *int32   `type:"limit" group:"Settings" placeholder:"N" help:"Maximum number of concurrently claimed messages in each group, or 'unlimited'."`
 	MaxClaimsPerSecondPerGroup *float64 `type:"limit" group:"Settings" placeholder:"N" help:"Maximum messages claimed per second in each group, or 'unlimited'."`
-	GroupOverride              []string `group:"Settings" sep:"none" placeholder:"GROUP=N[,RATE]" help:"In-flight limit and claims per second of one group; 0 uses the queue's. Repeatable. Replaces the limits of all groups; 'none' removes them."`
+	GroupOverride              []string `group:"Settings" sep:"none" placeholder:"GROUP=N[,RATE]" help:"In-flight limit and claims per second of one group; 0 or no RATE uses the queue's. Repeatable. GROUP=0 removes one group's limits, and 'none' all."`
 }
 
 // setting connects a command-line flag to the Queue field that it sets.

@@ -180,9 +180,8 @@ func (c *queuesUpdateCmd) Run(e *Env) error {
 			}
 			return s.show(resp.GetQueue())
 		}
-		// New limits must not resume a group.
 		updated, err := s.updateOverrides(ctx, req, func(current overrides) overrides {
-			return withPauses(q.GetGroupOverrides(), current)
+			return withLimits(current, q.GetGroupOverrides())
 		})
 		if err != nil {
 			return queueError(c.Queue, err)
