@@ -169,7 +169,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		MaxBufferBytes: cfg.bufferLimit(), MaxConnections: cfg.MaxClientConnections, MaxConnectionAge: cfg.MaxConnectionAge,
 	}
 	s.http = httpapi.New(s.grpc.Gateway, httpConfig)
-	s.inbox = httpapi.NewInbox(s.relay, httpConfig)
+	s.inbox = httpapi.NewInbox(s.relay, s.relay.Verifies, httpConfig)
 	return s, nil
 }
 

@@ -3,6 +3,9 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"io"
@@ -279,6 +282,27 @@ func TestA14EveryLoopbackListenerChecksTheHost(t *testing.T) {
 			require.NoError(t, resp.Body.Close())
 			require.Equal(t, refused, resp.StatusCode == http.StatusForbidden, "%s as %s", url, host)
 		}
+	}
+}
+
+func TestInbox_AcceptsSignedWebhooksThroughALocalProxy(t *testing.T) {
+	dir, inbox := t.TempDir(), e2e.FreeAddr(t)
+	config := writeConfig(t, filepath.Join(dir, "queuebox.yaml"), "sources: {hook: {queue: q, http: {verify: {scheme: github, secrets: [{env: SECRET}]}}}}")
+	const secret, body = "a-secret-of-more-than-32-characters", "{}"
+	p := start(t, dir, e2e.Binary(t), []string{"serve", "--config", config, "--inbox-listen", inbox}, append([]string{"SECRET=" + secret}, anyPort...))
+	p.readBanner(t)
+	for key, want := range map[string]int{secret: http.StatusAccepted, "a guess": http.StatusUnauthorized} {
+		mac := hmac.New(sha256.New, []byte(key))
+		mac.Write([]byte(body))
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+inbox+"/inbox/hook", strings.NewReader(body))
+		require.NoError(t, err)
+		req.Host, req.Close = "hooks.example.com", true
+		req.Header.Set("X-GitHub-Delivery", "1")
+		req.Header.Set("X-Hub-Signature-256", "sha256="+hex.EncodeToString(mac.Sum(nil)))
+		resp, err := http.DefaultClient.Do(req)
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+		require.Equal(t, want, resp.StatusCode)
 	}
 }
 

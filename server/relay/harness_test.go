@@ -59,6 +59,8 @@ type memEndpoint struct {
 
 type memWebhook struct{ idHeader string }
 
+func (memWebhook) Verifies() bool { return false }
+
 func (memWebhook) ServeWebhook(w http.ResponseWriter, _ *http.Request, _ *Source) {
 	w.WriteHeader(http.StatusAccepted)
 }

@@ -143,6 +143,8 @@ type Webhook interface {
 	// ServeWebhook verifies a POST request, passes it to [Source.Accept] and writes the response. It
 	// MUST report an event that it refuses itself to [Source.ReportRefused] or [Source.ReportUnverified].
 	ServeWebhook(w http.ResponseWriter, r *http.Request, s *Source)
+	// Verifies reports whether ServeWebhook accepts only events that prove the knowledge of a secret.
+	Verifies() bool
 }
 
 // Identifier is a [Webhook] that knows where its sender puts the id and type of an event.

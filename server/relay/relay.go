@@ -226,20 +226,32 @@ func (r *Relay) Stop() {
 
 // ServeHTTP passes a request for POST /inbox/NAME to the webhook source with that name.
 func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	switch s := r.webhookSource(req); {
+	case s == nil:
+		http.Error(w, "no webhook source has this address; use /inbox/NAME", http.StatusNotFound)
+	case req.Method != http.MethodPost:
+		w.Header().Set("Allow", http.MethodPost)
+		http.Error(w, "send webhooks with POST", http.StatusMethodNotAllowed)
+	default:
+		s.webhook.ServeWebhook(w, req, s)
+	}
+}
+
+// Verifies reports whether a request is for a webhook source that verifies a secret.
+func (r *Relay) Verifies(req *http.Request) bool {
+	s := r.webhookSource(req)
+	return s != nil && s.webhook.Verifies()
+}
+
+// webhookSource returns the source that a request addresses, or nil.
+func (r *Relay) webhookSource(req *http.Request) *Source {
 	name, ok := strings.CutPrefix(req.URL.Path, "/inbox/")
 	for _, s := range r.config.Load().sources {
-		switch {
-		case !ok || s.name != name || s.webhook == nil:
-			continue
-		case req.Method != http.MethodPost:
-			w.Header().Set("Allow", http.MethodPost)
-			http.Error(w, "send webhooks with POST", http.StatusMethodNotAllowed)
-		default:
-			s.webhook.ServeWebhook(w, req, s)
+		if ok && s.name == name && s.webhook != nil {
+			return s
 		}
-		return
 	}
-	http.Error(w, "no webhook source has this address; use /inbox/NAME", http.StatusNotFound)
+	return nil
 }
 
 // runner is a source, router, destination or schedule.

@@ -20,18 +20,29 @@ import (
 // once parsed.
 const maxInboxConnections = 1024
 
-// NewInbox returns the listener for webhooks, which serves nothing but sources.
+// NewInbox returns the listener for webhooks, which serves nothing but sources. verifies reports
+// whether a request is for a source that verifies a secret. Such a request needs no check of its Host
+// header, which a local proxy passes on, because DNS rebinding does not reveal the secret.
 //
 // A webhook's signature can be verified only after the whole body has arrived, so an
 // unauthenticated client can hold a connection and buffer space. If new requests waited for those
 // resources, slow clients could block valid ones. The inbox instead closes the connections that
 // have been idle or receiving for longest, at the source that holds most. It never closes a
 // connection whose request is complete and being handled.
-func NewInbox(sources http.Handler, cfg Config) *Listener {
+func NewInbox(sources http.Handler, verifies func(*http.Request) bool, cfg Config) *Listener {
 	cfg.MaxConnections = min(cfg.MaxConnections, maxInboxConnections)
 	// Log at debug level, because any client could otherwise flood the log.
 	s := newListener(cfg, slog.LevelDebug)
-	s.guarded = true
+	s.guard = func(addr net.Addr, next http.Handler) http.Handler {
+		guarded := s.GuardHost(addr, next)
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if verifies(r) {
+				next.ServeHTTP(w, r)
+			} else {
+				guarded.ServeHTTP(w, r)
+			}
+		})
+	}
 	s.http.ErrorLog = slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
 	s.http.ConnContext = s.limits.acceptWebhook
 	s.http.ReadTimeout = 30 * time.Second

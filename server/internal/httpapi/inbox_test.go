@@ -40,7 +40,7 @@ func newLimitedInbox(t *testing.T, maxConns int, maxBytes int64) *limitedInbox {
 			case <-t.Context().Done():
 			}
 		}
-	}), Config{Policy: in.refused, MaxConnections: maxConns, MaxBufferBytes: maxBytes, Logger: slog.New(slog.DiscardHandler)})
+	}), func(*http.Request) bool { return false }, Config{Policy: in.refused, MaxConnections: maxConns, MaxBufferBytes: maxBytes, Logger: slog.New(slog.DiscardHandler)})
 	s := httptest.NewUnstartedServer(nil)
 	s.Config = inbox.http
 	s.Start()
@@ -121,7 +121,7 @@ func TestIN1FloodedSourceDoesNotDisplaceAnother(t *testing.T) {
 
 func TestA14OnlyLoopbackListenersCheckTheHost(t *testing.T) {
 	var log strings.Builder
-	inbox := NewInbox(nil, Config{Hosts: []string{"hooks.example"}, Authenticator: &authn.Authenticator{}, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	inbox := NewInbox(nil, nil, Config{Hosts: []string{"hooks.example"}, Authenticator: &authn.Authenticator{}, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	for _, tt := range []struct {
 		listen, host string
 		want         int

@@ -14,8 +14,8 @@ type Listener struct {
 	cfg    Config
 	http   *http.Server
 	limits *limiter
-	// guarded makes Serve apply GuardHost to the handler.
-	guarded bool
+	// guard, if set, wraps the handler once Serve knows the address.
+	guard func(net.Addr, http.Handler) http.Handler
 	// abort cancels the context of every request.
 	abort context.CancelFunc
 }
@@ -37,8 +37,8 @@ func newListener(cfg Config, level slog.Level) *Listener {
 
 // Serve accepts connections until the server is stopped or the listener fails.
 func (s *Listener) Serve(lis net.Listener) error {
-	if s.guarded {
-		s.http.Handler = s.GuardHost(lis.Addr(), s.http.Handler)
+	if s.guard != nil {
+		s.http.Handler = s.guard(lis.Addr(), s.http.Handler)
 	}
 	if config := s.cfg.Authenticator.TLSConfig("http/1.1"); config != nil {
 		lis = tls.NewListener(lis, config)

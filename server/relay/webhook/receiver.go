@@ -103,6 +103,9 @@ func (r *receiver) ServeWebhook(w http.ResponseWriter, req *http.Request, s *rel
 	_ = json.NewEncoder(w).Encode(resp) // if the write fails, the sender retries
 }
 
+// Verifies implements relay.Webhook. Only the scheme "none" has no header.
+func (r *receiver) Verifies() bool { return r.scheme.header != "" }
+
 // admit reads and verifies a request. The response is empty unless it is a rejection. Only
 // verified requests count toward the rate limit, so forged ones cannot exhaust it (IN2).
 func (r *receiver) admit(req *http.Request, limit int64) ([]byte, response) {
