@@ -211,7 +211,7 @@ func (d *destination) retry(m *storage.Message, to recipient, failure *SendError
 		d.holds.extend("", hold{until: now.Add(connectHold), reason: "an attempt to connect failed"})
 	case failure.RetryAfter > 0:
 		delay := min(max(failure.RetryAfter, minRetryAfter), maxRetryAfter)
-		d.holds.extend(m.GroupKey, hold{until: now.Add(delay), reason: "the receiver answered with Retry-After"})
+		d.holds.extend(m.GroupKey, hold{until: now.Add(min(delay, maxHold)), reason: "the receiver answered with Retry-After"})
 		// Throttling counts rarely, and then with the queue's backoff, so it cannot shorten a message's
 		// life. It does count, so that a message that is always throttled ends as a dead letter.
 		if m.ClaimTime.Sub(m.CreateTime)/throttledPerAttempt < time.Duration(m.Attempt) {

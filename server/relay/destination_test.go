@@ -273,7 +273,7 @@ func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
 				} else {
 					require.Zero(t, m.Attempt)
 					require.Equal(t, tt.hold, m.ReadyTime.Sub(m.CreateTime).Truncate(time.Second))
-					advance(tt.hold - 300*time.Millisecond)
+					advance(min(tt.hold, maxHold) - 300*time.Millisecond)
 					require.Len(t, r.bodies(), 1)
 					advance(time.Second)
 				}

@@ -16,6 +16,9 @@ import (
 const (
 	// connectHold is how long a failure to connect holds a destination (OB6).
 	connectHold = 3 * time.Second
+	// maxHold limits the hold after a Retry-After. No command can end a hold, whereas the refused
+	// message, which waits for the whole period, can be rescheduled.
+	maxHold = 30 * time.Second
 	// maxKeep limits how long a message of a held group keeps its slot in the group.
 	maxKeep = 10 * time.Second
 	// maxSpread limits the period over which the other messages of a held group return.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
 	"github.com/queuebox/queuebox/storage"
@@ -246,6 +247,28 @@ func TestOB5ThrottlingNeitherShortensALifeNorLastsForever(t *testing.T) {
 	})
 }
 
+func TestRetryAfter_HoldsOtherMessagesBriefly(t *testing.T) {
+	for _, group := range []string{"", "tenant"} {
+		withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
+			r.onSend(throttle(time.Hour))
+			r.add("out", storage.NewMessage{GroupKey: group}, storage.NewMessage{Delay: 24 * time.Hour})
+			r.onSend(nil)
+			r.add("out", slices.Repeat([]storage.NewMessage{{GroupKey: group}}, 20)...)
+			advance(25 * time.Second)
+			require.Zero(t, r.outcomes("sent"))
+			advance(10 * time.Second)
+			require.Equal(t, 20, r.outcomes("sent"), "the refused message keeps its delay")
+
+			// The outbox guide's command leaves the message that its producer has scheduled.
+			refused := api.Filter{Statuses: []storage.Status{storage.StatusScheduled}, WorkerID: "queuebox-relay/destination/out"}
+			_, err := r.admin.Reschedule(t.Context(), access.Caller{}, admin.RescheduleRequest{BulkRequest: admin.BulkRequest{Queue: "out", Filter: refused}})
+			require.NoError(t, err)
+			advance(time.Second)
+			require.Equal(t, 21, r.outcomes("sent"))
+		})
+	}
+}
+
 func TestOB6HeldMessageIsNotLeasedOnItsLastAttempt(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {max-in-flight-per-group: 4, max-attempts: 1}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(time.Minute)))
@@ -297,10 +320,14 @@ func TestOB13OnlyAHoldOfTheDestinationExplainsABacklog(t *testing.T) {
 			withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 				r.onSend(throttle(time.Hour))
 				r.add("out", tt.throttled...)
-				r.onSend(func(context.Context, *Delivery) error {
+				r.onSend(func(ctx context.Context, d *Delivery) error {
+					if name == "destination" || string(d.Body) == "bad" {
+						return throttle(time.Hour)(ctx, d)
+					}
 					time.Sleep(10 * time.Second)
 					return nil
 				})
+				r.add("out", tt.throttled...) // it renews the hold
 				r.add("out", forGroup("good", 120)...)
 				for _, step := range []time.Duration{15 * time.Second, 30 * time.Second} { // a notice, then a problem
 					advance(step)
