@@ -79,7 +79,7 @@ func TestF7CancelledBatchRunsNoCallback(t *testing.T) {
 		// The batch of the same name in the other queue is another one.
 		const states = `{"queue": "mine.rows", "filter": {"batch_key": "b"%s}}`
 		for home, want := range map[string]string{
-			``:                              "MESSAGE_STATE_PENDING",
+			`, "batch_queue": "mine.rows"`:  "MESSAGE_STATE_PENDING",
 			`, "batch_queue": "mine.q"`:     "MESSAGE_STATE_CANCELLED",
 			`, "batch_queue": "mine.other"`: "",
 		} {

@@ -20,7 +20,7 @@ type ListMessagesParams struct {
 	OrderingKey string
 	GroupKey    string
 	// Batch selects the members of a batch, and AfterBatch the callbacks of one. If Batch.QueueID is 0,
-	// the home is any queue that has or had the name Batch.Queue.
+	// the home is any queue that has or had the name Batch.Queue, or any at all if that is empty.
 	Batch         BatchRef
 	AfterBatch    string
 	DeadReasons   []DeadReason
@@ -93,6 +93,9 @@ func (p *ListMessagesParams) Matches(m *Message, now time.Time) bool {
 func (b BatchRef) selects(got BatchRef) bool {
 	if b.QueueID == 0 {
 		got.QueueID = 0
+	}
+	if b.Queue == "" {
+		got.Queue = ""
 	}
 	return b == BatchRef{} || b == got
 }

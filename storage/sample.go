@@ -34,8 +34,17 @@ type QueueSample struct {
 	Keys     []BlockedKey
 	MoreKeys bool
 	// Callbacks holds up to [SampleParams.Keys] callbacks that wait for their batches, in any order.
-	Callbacks []Ref
+	Callbacks []SampledCallback
 	Now       time.Time
+}
+
+// SampledCallback is a callback that waits for its batch.
+type SampledCallback struct {
+	Ref Ref
+	// Batch is the key of that batch.
+	Batch string
+	// Held reports that the batch keeps one of its callbacks waiting until an operator acts.
+	Held bool
 }
 
 // SampledMessage is an unfinished message without its content.
@@ -61,4 +70,17 @@ type BlockedKey struct {
 	State State
 	// ReadyTime is the head's ready time, or zero if the head is dead.
 	ReadyTime time.Time
+	// NextReadyTime is the ready time of the first waiting message. Unlike the head's, it has not been
+	// advanced by a promotion.
+	NextReadyTime time.Time
+}
+
+// Lag returns how long the next message had been due when the head became ready. It is zero if the head
+// is dead or still delayed at now, and for a message that has only ever waited for this head, such as
+// the next version of a running one.
+func (k BlockedKey) Lag(now time.Time) time.Duration {
+	if k.ReadyTime.After(now) {
+		return 0
+	}
+	return max(0, k.ReadyTime.Sub(k.NextReadyTime))
 }

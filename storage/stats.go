@@ -57,6 +57,7 @@ type QueueStats struct {
 
 	OldestReady    time.Time // earliest ready time of a ready message that has not expired
 	OldestMember   time.Time // likewise, of a member that is due and waits for a slot in its group
+	OldestBehind   time.Time // of the next message of an ordering key that has a [BlockedKey.Lag]
 	OldestIncoming time.Time // when the first message that awaits ingestion was enqueued
 	OldestClaim    time.Time // earliest claim time of a live lease
 	AsOf           time.Time
@@ -71,9 +72,9 @@ func (s QueueStats) Live() int64 {
 func (s QueueStats) Delayed() int64 { return s.Scheduled + s.Retrying }
 
 // OldestDue returns the earliest time since which a message has waited for a worker, for a slot in
-// its group or for ingestion. It returns the zero time if no message does.
+// its group, for its ordering key or for ingestion. It returns the zero time if no message does.
 func (s QueueStats) OldestDue() (oldest time.Time) {
-	for _, t := range []time.Time{s.OldestReady, s.OldestMember, s.OldestIncoming} {
+	for _, t := range []time.Time{s.OldestReady, s.OldestMember, s.OldestBehind, s.OldestIncoming} {
 		if !t.IsZero() && (oldest.IsZero() || t.Before(oldest)) {
 			oldest = t
 		}

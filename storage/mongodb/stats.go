@@ -68,6 +68,9 @@ func (s *Store) countSpans(ctx context.Context, v view, st *stats) (err error) {
 			st.Dead = e.Count - due
 		case stageParked:
 			st.Blocked += e.Count
+			var keys []storage.BlockedKey
+			keys, err = s.blockedKeys(ctx, v.queue, st.limit)
+			st.OldestBehind = core.OldestBehind(keys, v.now)
 		case stageWaiting:
 			st.Blocked += e.Count
 			err = s.findOldestMember(ctx, v, e, st)
@@ -313,18 +316,45 @@ func (s *Store) sample(ctx context.Context, q *queue, p storage.SampleParams, ou
 	if p.Keys == 0 || q.Spans.count(stageParked) == 0 {
 		return messages, nil
 	}
-	callbacks, err := find[message](ctx, s, inRoles(q.Queue, doc("$gte", roleCallback, "$lt", roleDeadVersion), p.Keys))
-	if err != nil {
+	if out.Callbacks, err = s.sampleCallbacks(ctx, q.Queue, p.Keys); err != nil {
 		return nil, err
 	}
-	for _, m := range callbacks {
-		out.Callbacks = append(out.Callbacks, m.ref())
-	}
-	first, err := s.firstInSlots(ctx, q.Queue, withPrefix(slotParked), p.Keys)
-	if err != nil {
-		return nil, err
-	}
-	out.MoreKeys = len(first) == p.Keys
-	out.Keys, err = s.heads(ctx, q, core.Map(first, func(f firstInSlot) string { return f.Slot[len(slotParked):] }))
+	out.Keys, err = s.blockedKeys(ctx, q, p.Keys)
+	out.MoreKeys = len(out.Keys) == p.Keys
 	return messages, err
+}
+
+func (s *Store) sampleCallbacks(ctx context.Context, queue int64, limit int) ([]storage.SampledCallback, error) {
+	waiting, err := find[message](ctx, s, inRoles(queue, doc("$gte", roleCallback, "$lt", roleDeadVersion), limit))
+	if len(waiting) == 0 || err != nil {
+		return nil, err
+	}
+	callbacks := core.Map(waiting, func(m *message) storage.SampledCallback {
+		return storage.SampledCallback{Ref: m.ref(), Batch: m.Flow.AfterBatch}
+	})
+	found, err := findIDs[batchRecord](ctx, s, queue, core.Map(core.AwaitedBatches(callbacks), batchID), false)
+	records := map[core.Key]*core.Batch{}
+	for _, r := range found {
+		records[core.Key{QueueID: queue, Name: r.ID.Key}] = &r.State
+	}
+	core.MarkHeld(callbacks, records)
+	return callbacks, err
+}
+
+// blockedKeys returns up to limit ordering keys that have a parked message.
+func (s *Store) blockedKeys(ctx context.Context, q *queue, limit int) ([]storage.BlockedKey, error) {
+	first, err := s.firstInSlots(ctx, q.Queue, withPrefix(slotParked), limit)
+	if err != nil {
+		return nil, err
+	}
+	ids := core.Map(first, func(f firstInSlot) id[int64] { return messageID(storage.Ref{QueueID: q.Queue, Position: f.Position}) })
+	next, err := findIDs[message](ctx, s, q.Queue, ids, false)
+	if err != nil {
+		return nil, err
+	}
+	keys, err := s.heads(ctx, q, core.Map(next, func(m *message) string { return m.OrderingKey }))
+	for i := range keys {
+		keys[i].NextReadyTime = next[i].ReadyTime
+	}
+	return keys, err
 }

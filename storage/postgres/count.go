@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 type countQueueArgs struct {
@@ -45,7 +48,7 @@ type countSampleRow struct {
 
 type countFinishedSampleRow struct{ List, Completed, Dead int64 }
 
-// QueueStats implements storage.Inspector. A small queue takes one round trip.
+// QueueStats implements storage.Inspector. A small queue without blocked messages takes one round trip.
 func (s *Store) QueueStats(ctx context.Context, queueID int64, o storage.CountOptions) (storage.QueueStats, error) {
 	var (
 		first core.FirstPages
@@ -70,6 +73,13 @@ func (s *Store) QueueStats(ctx context.Context, queueID int64, o storage.CountOp
 	first.Completed = finishedPage(queue.Completed, 0)
 	first.Dead = finishedPage(0, queue.Dead)
 	st, err := core.Count(ctx, c, &first, limit)
+	if err == nil && st.Blocked > 0 {
+		var keys []storage.BlockedKey
+		sample := s.sql.SampleKeys.exec(queueLimitArgs{QueueID: queueID, Limit: limit})
+		sample.scan = scanEach(nil, func(r pgx.Rows) error { return sqlrows.AddBlockedKey(&keys, queueID, r.Scan) })
+		err = c.read(ctx, sample)
+		st.OldestBehind = core.OldestBehind(keys, queue.Now)
+	}
 	st.Incoming = queue.Incoming
 	st.OldestIncoming = queue.OldestIncoming
 	st.AsOf = queue.Now

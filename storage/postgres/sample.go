@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
@@ -20,6 +21,7 @@ type sampleReadyArgs struct {
 type callbackRefRow struct {
 	Position   int64
 	CreateTime time.Time
+	AfterBatch string
 }
 
 // SampleQueue implements storage.Inspector.
@@ -62,9 +64,25 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 			},
 		}.Sample(p)
 		for _, c := range callbacks {
-			out.Callbacks = append(out.Callbacks, storage.Ref{QueueID: p.QueueID, Position: c.Position, Created: c.CreateTime.UnixMicro()})
+			ref := storage.Ref{QueueID: p.QueueID, Position: c.Position, Created: c.CreateTime.UnixMicro()}
+			out.Callbacks = append(out.Callbacks, storage.SampledCallback{Ref: ref, Batch: c.AfterBatch})
 		}
 		return err
 	})
-	return out, err
+	if err != nil || len(out.Callbacks) == 0 {
+		return out, err
+	}
+	return out, s.markHeld(ctx, out.Callbacks)
+}
+
+func (s *Store) markHeld(ctx context.Context, callbacks []storage.SampledCallback) error {
+	var found []*batch
+	args := batchReadArgs{keyNamesArgs: namedKeys(core.AwaitedBatches(callbacks)).args()}
+	err := s.read(ctx, "sample queue", s.readBatches(args, &found))
+	records := map[core.Key]*core.Batch{}
+	for _, b := range found {
+		records[b.key] = &b.Batch
+	}
+	core.MarkHeld(callbacks, records)
+	return err
 }

@@ -24,6 +24,7 @@ func countTests() []testCase {
 		{name: "L4_finished_messages_are_estimated", clocks: settable, run: countsOfFinished},
 		{name: "L4_messages_that_fall_due_are_estimated", clocks: settable, run: countsOfDue},
 		{name: "L4_age_includes_members_that_wait_for_a_slot", clocks: settable, run: ageOfMembers},
+		{name: "L4_age_includes_the_wait_for_an_ordering_key", clocks: settable, run: ageOfKeys},
 		{name: "L4_age_includes_rows_that_await_ingestion", clocks: settable, run: ageOfIncoming, needs: capEnqueueTx, stage: stageClientTx},
 		{name: "L3_unknown_queue", clocks: bothClocks, run: countsUnknown},
 	}
@@ -309,12 +310,31 @@ func ageOfMembers(t *testing.T, e *env) {
 		sameTime(t, began, st.OldestDue(), "oldest due")
 	}
 
-	// Neither a member that is not due nor a message behind its key counts.
+	// A member that is not due does not count.
 	e = e.withQueue(e.newQueue(t, settings()))
 	e.limitGroups(t, 1, 0)
 	e.enqueueN(t, 2, grouped("a"), delay(time.Hour))
-	e.enqueueN(t, 2, ordered("k"))
+	require.Zero(t, e.counts(t).OldestDue())
+}
+
+func ageOfKeys(t *testing.T, e *env) {
+	e.enqueueN(t, 200, ordered("k"), grouped("a"))
+	began := e.now
+	e.advance(t, 20*time.Second)
+	e.complete(t, e.claimOne(t))
+	for _, st := range []storage.QueueStats{e.counts(t), e.estimate(t)} {
+		sameTime(t, e.now, st.OldestReady, "promotion resets the ready time")
+		sameTime(t, began, st.OldestDue(), "oldest due")
+	}
+
+	// A wait that a producer has asked for does not count.
+	e = e.withQueue(e.newQueue(t, settings()))
+	e.enqueueOne(t, replacing(0))
 	e.claimOne(t)
+	e.enqueueOne(t, replacing(0), delay(time.Millisecond))
+	e.enqueueOne(t, ordered("scheduled"), delay(time.Hour))
+	e.enqueueOne(t, ordered("scheduled"))
+	e.advance(t, time.Second)
 	require.Zero(t, e.counts(t).OldestDue())
 }
 

@@ -21,6 +21,7 @@ func fanInTests() []testCase {
 		{name: "F1_callback_is_a_member_of_another_batch", clocks: settable, run: fanInNested},
 		{name: "F1_O9_locked_callback_is_released_later", clocks: settable, run: fanInLocked, needs: capRowLocks},
 		{name: "F1_waiting_callback_is_cancelled_or_rescheduled", clocks: settable, run: fanInOperator},
+		{name: "F3_sample_marks_held_batches", clocks: settable, run: fanInSampled},
 		{name: "F1_E8_E11_M2_names", clocks: settable, run: fanInNames},
 		{name: "F1_F2_E12_transactional_settlements", clocks: settable, run: fanInMarks, stage: stageClientTx, needs: capClientTx},
 		{name: "F2_D6_counts_outlast_retention", clocks: settable, run: fanInRetention},
@@ -531,4 +532,19 @@ func fanInDeletedHome(t *testing.T, e *env) {
 	e.complete(t, e.claimExactly(t, more...)[0])
 	home.requireNoBatch(t, key)
 	again.requireNoBatch(t, key)
+}
+
+func fanInSampled(t *testing.T, e *env) {
+	var want []storage.SampledCallback
+	for key, held := range map[string]bool{"failed": true, "cancelled": true, "healthy": false, "accepted": false, "lenient": false} {
+		members := e.enqueueN(t, 2, e.member(key))
+		callback := e.enqueueOne(t, after(key), func(m *storage.NewMessage) { m.RequireSuccess = key != "lenient" })
+		want = append(want, storage.SampledCallback{Ref: callback, Batch: key, Held: held})
+		if key != "healthy" && key != "cancelled" {
+			e.cancel(t, members[0])
+		}
+	}
+	e.markBatch(t, "cancelled", storage.MarkCancelled)
+	e.markBatch(t, "accepted", storage.MarkAccepted)
+	require.ElementsMatch(t, want, e.sample(t, 10).Callbacks)
 }

@@ -437,6 +437,7 @@ func (m *model) compareAll() {
 	}
 	stats, err := m.store().QueueStats(m.t.Context(), m.e.queue.ID, storage.CountOptions{Completed: true})
 	require.NoError(m.rt, err)
+	stats.OldestBehind = time.Time{}
 	stats.AsOf, stats.OldestReady, stats.OldestClaim = time.Time{}, time.Time{}, time.Time{}
 	stats.OldestMember = time.Time{}
 	require.Equal(m.rt, want, stats)

@@ -95,9 +95,9 @@ func sampleKeys(t *testing.T, e *env) {
 
 	got := e.sample(t, 10)
 	want := []storage.BlockedKey{
-		{Name: "dead", Head: dead, State: storage.StateDead},
-		{Name: "delayed", Head: delayed, State: storage.StatePending, ReadyTime: e.now.Add(time.Hour)},
-		{Name: "running", Head: running, State: storage.StateProcessing, ReadyTime: e.now},
+		{Name: "dead", Head: dead, State: storage.StateDead, NextReadyTime: e.now},
+		{Name: "delayed", Head: delayed, State: storage.StatePending, ReadyTime: e.now.Add(time.Hour), NextReadyTime: e.now.Add(time.Hour)},
+		{Name: "running", Head: running, State: storage.StateProcessing, ReadyTime: e.now, NextReadyTime: e.now},
 	}
 	require.ElementsMatch(t, want, got.Keys)
 	require.Equal(t, running, got.Leased[0].Ref)

@@ -83,12 +83,13 @@ func messageIncidents() []incident {
 			},
 		},
 		{
-			name: "a dead member holds a callback", cause: "CALLBACK_HELD", explained: "redrive --batch-key", documented: []string{"redrive --batch-key"},
+			name: "a dead member holds a callback", cause: "CALLBACK_HELD", explained: "redrive --batch-key --batch-queue", documented: []string{"redrive --batch-key"},
 			stage: func(s *scene) {
 				member := s.start(&job{BatchKey: "import-7"})
 				s.add(1, &job{AfterBatch: "import-7", RequireSuccess: true})
 				s.reject(member, "bounced")
 				s.placeholders["BATCH"] = "import-7"
+				s.placeholders["MEMBER_QUEUE"] = "jobs"
 			},
 		},
 		{

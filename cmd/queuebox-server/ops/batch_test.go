@@ -25,7 +25,8 @@ func TestBatchFlagsAndCommands(t *testing.T) {
 	b.ok("enqueue", "jobs", "--batch-key=b")
 	callback := strings.TrimSpace(b.ok("enqueue", "home", "--after-batch=b", "--require-success"))
 	require.Equal(t, "home", b.object("messages", "list", "jobs", "--batch-key=b", "--batch-queue=home")["batchQueue"])
-	require.Equal(t, "jobs", b.object("messages", "list", "jobs", "--batch-key=b")["batchQueue"])
+	require.Equal(t, "jobs", b.object("messages", "list", "jobs", "--batch-key=b", "--batch-queue=jobs")["batchQueue"])
+	require.Len(t, b.objects("messages", "list", "jobs", "--batch-key=b"), 2)
 	require.Contains(t, b.ok("messages", "list", "home", "--after-batch=b"), " after batch b ")
 
 	b.deadLetterNext("code", "no such printer")

@@ -32,7 +32,7 @@ type filterFlags struct {
 	OrderingKey     *string           `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`
 	GroupKey        *string           `group:"Filter" placeholder:"GROUP" help:"Match the members of a group."`
 	BatchKey        *string           `group:"Filter" placeholder:"BATCH" help:"Match the members of a batch."`
-	BatchQueue      *string           `group:"Filter" placeholder:"QUEUE" predictor:"queue" help:"Home queue of --batch-key, if it is another queue."`
+	BatchQueue      *string           `group:"Filter" placeholder:"QUEUE" predictor:"queue" help:"Home queue of --batch-key, if several queues use that key."`
 	AfterBatch      *string           `group:"Filter" placeholder:"BATCH" help:"Match the callbacks of a batch."`
 	Worker          *string           `group:"Filter" placeholder:"NAME" help:"Match the ID of the current or most recent worker."`
 	Attribute       map[string]string `group:"Filter" mapsep:"none" placeholder:"NAME=VALUE" help:"Match an attribute exactly. Repeat the flag to require several."`

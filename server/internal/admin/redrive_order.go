@@ -49,7 +49,7 @@ func (r *run) redrivePass(ctx context.Context, m *storage.Message, deferred map[
 // for which m waits. After an error or at the end of the call it reports true, so
 // that the next pass asks again.
 func (r *run) awaitsRedrive(ctx context.Context, m *storage.Message) bool {
-	if r.filter.Batch.Key != "" {
+	if b := r.filter.Batch; b.Key != "" && (b.Queue != "" || b.Key != m.Flow.AfterBatch) {
 		return false // the run selects the members of one batch, of which m is one
 	}
 	p := r.filter

@@ -25,7 +25,7 @@ type Filter struct {
 	OrderingKey     string
 	GroupKey        string
 	BatchKey        string
-	BatchQueue      string // the home queue of BatchKey; by default, the request's queue
+	BatchQueue      string // the home queue of BatchKey; by default, any
 	AfterBatch      string
 	Task            string
 	DeadReasons     []storage.DeadReason
@@ -217,9 +217,6 @@ func stateNames(states []storage.State) string {
 // nothing can match because all refs belong to other queues.
 func Restrict(p *storage.ListMessagesParams, q storage.Queue, refs []storage.Ref) bool {
 	p.QueueID = q.ID
-	if p.Batch.Key != "" && p.Batch.Queue == "" {
-		p.Batch.Queue = q.Name
-	}
 	for _, ref := range refs {
 		if InQueue(q, ref) {
 			p.Refs = append(p.Refs, ref)

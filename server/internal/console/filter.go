@@ -44,7 +44,7 @@ func filterFields() []filterField {
 		{"key", "Ordering key", "", "ordering key is", text(func(f *api.Filter) *string { return &f.OrderingKey })},
 		{"group", "Group", "", "group is", text(func(f *api.Filter) *string { return &f.GroupKey })},
 		{"batch", "Member of batch", "", "batch is", text(func(f *api.Filter) *string { return &f.BatchKey })},
-		{"batch_queue", "Batch's home queue", "This queue", "batch's home queue is", text(func(f *api.Filter) *string { return &f.BatchQueue })},
+		{"batch_queue", "Batch's home queue", "Any queue", "batch's home queue is", text(func(f *api.Filter) *string { return &f.BatchQueue })},
 		{"after_batch", "Callback of batch", "", "callback of batch", text(func(f *api.Filter) *string { return &f.AfterBatch })},
 		{"error", "Error contains", "", "error contains", text(func(f *api.Filter) *string { return &f.ErrorContains })},
 		{"worker", "Worker", "", "worker is", text(func(f *api.Filter) *string { return &f.WorkerID })},

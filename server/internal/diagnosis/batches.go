@@ -13,13 +13,14 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/queuebox/queuebox/internal/wireid"
+	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/storage"
 )
 
 const (
-	// A diagnosis reads the oldest checkedCallbacks callbacks, and checkedBatches of their batches. A
-	// callback that is held does not leave, so it becomes one of the oldest.
+	// The sample says which batches are held by their failed members. To find cycles and refused members
+	// too, a diagnosis reads the oldest checkedCallbacks callbacks, and checkedBatches of their batches.
 	checkedCallbacks, checkedBatches = 100, 20
 	// The search for a batch's failed members covers checkedQueues queues, and in each of them
 	// checkedRows rows of the incoming table.
@@ -67,16 +68,17 @@ func (dg *Diagnoser) readBatch(ctx context.Context, queue string, callback *stor
 	return b, err
 }
 
-// findBatches reads the batches for which the queue's oldest callbacks wait.
+// findBatches reads the oldest held batch, and those for which the oldest other callbacks wait.
 func (dg *Diagnoser) findBatches(ctx context.Context, d *diagnosis) error {
 	if len(d.Callbacks) == 0 {
 		return nil
 	}
-	callbacks, err := dg.oldestCallbacks(ctx, d)
+	refs := d.chooseCallbacks()
+	callbacks, err := dg.readCallbacks(ctx, d, refs[:min(len(refs), checkedCallbacks)])
 	if err != nil {
 		return err
 	}
-	d.moreBatches = len(d.Callbacks) > checkedCallbacks || len(callbacks) > checkedBatches
+	d.moreBatches = len(d.Callbacks) == sampleKeys || len(refs) > checkedCallbacks || len(callbacks) > checkedBatches
 	known := nesting{}
 	for i := range min(len(callbacks), checkedBatches) {
 		b, err := dg.readBatch(ctx, d.queue.Name, &callbacks[i], known)
@@ -109,14 +111,35 @@ func (dg *Diagnoser) findOtherQueues(ctx context.Context, b *awaited) {
 	slices.Sort(b.elsewhere)
 }
 
-// oldestCallbacks returns one waiting callback for each batch. Those with require_success come first.
-func (dg *Diagnoser) oldestCallbacks(ctx context.Context, d *diagnosis) ([]storage.Message, error) {
-	slices.SortFunc(d.Callbacks, func(a, b storage.Ref) int { return cmp.Compare(a.Position, b.Position) })
+// chooseCallbacks returns the callbacks of the oldest held batch and then those of the batches that are
+// not held, oldest first. It sets d.held.
+func (d *diagnosis) chooseCallbacks() []storage.Ref {
+	slices.SortFunc(d.Callbacks, func(a, b storage.SampledCallback) int { return cmp.Compare(a.Ref.Position, b.Ref.Position) })
+	var held, others []storage.Ref
+	var oldest string
+	d.held = map[string]bool{}
+	for _, c := range d.Callbacks {
+		if !c.Held {
+			others = append(others, c.Ref)
+			continue
+		}
+		d.held[c.Batch] = true
+		oldest = cmp.Or(oldest, c.Batch)
+		if c.Batch == oldest {
+			held = append(held, c.Ref)
+		}
+	}
+	return append(held, others...)
+}
+
+// readCallbacks returns one waiting callback for each batch, if possible one with require_success. That
+// of a held batch comes first.
+func (dg *Diagnoser) readCallbacks(ctx context.Context, d *diagnosis, refs []storage.Ref) ([]storage.Message, error) {
 	call, cancel := dg.db.Statement(ctx)
 	defer cancel()
 	page, err := dg.db.ListMessages(call, storage.ListMessagesParams{
 		QueueID:     d.queue.ID,
-		Refs:        d.Callbacks[:min(len(d.Callbacks), checkedCallbacks)],
+		Refs:        refs,
 		Statuses:    []storage.Status{storage.StatusBlocked},
 		OldestFirst: true,
 		Limit:       checkedCallbacks,
@@ -132,35 +155,76 @@ func (dg *Diagnoser) oldestCallbacks(ctx context.Context, d *diagnosis) ([]stora
 			}
 		}
 	}
+	if i := slices.IndexFunc(callbacks, func(m storage.Message) bool { return d.held[m.Flow.AfterBatch] }); i > 0 {
+		callbacks = slices.Concat(callbacks[i:i+1], callbacks[:i], callbacks[i+1:])
+	}
 	return callbacks, err
 }
 
 // findDeadMember sets b.deadIn if it finds a member that can be redriven.
 func (dg *Diagnoser) findDeadMember(ctx context.Context, b *awaited) error {
-	if b.Outcome.Dead == 0 {
-		return nil
+	for _, id := range firstQueues(b.Queues) {
+		found, err := dg.canRedrive(ctx, b.ref, &b.Batch, id)
+		if found {
+			b.deadIn, _ = dg.catalog.QueueName(ctx, id)
+		}
+		if found || err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// canRedrive reports whether it finds a member of the batch that can be redriven in the given queue.
+func (dg *Diagnoser) canRedrive(ctx context.Context, ref storage.BatchRef, b *storage.Batch, queueID int64) (bool, error) {
+	if b.Outcome.Dead == 0 || b.Cancelled {
+		return false, nil
+	}
+	call, cancel := dg.db.Statement(ctx)
+	defer cancel()
+	page, err := dg.db.ListMessages(call, storage.ListMessagesParams{
+		QueueID:     queueID,
+		States:      []storage.State{storage.StateDead},
+		Batch:       ref,
+		After:       b.Queues[queueID] - 1,
+		OldestFirst: true,
+		Limit:       1,
+		Bounded:     true,
+	})
+	return len(page.Messages) > 0, err
+}
+
+// BatchQueue is a queue that has had a member or a callback of a batch.
+type BatchQueue struct {
+	Name string
+	// CanRedrive reports that the queue has a dead member, and that the batch was not cancelled.
+	CanRedrive bool
+}
+
+// BatchQueues returns those of the first ten queues of a batch on which the caller has a role. b is
+// the batch's record.
+func (dg *Diagnoser) BatchQueues(ctx context.Context, c access.Caller, ref storage.BatchRef, b *storage.Batch) (queues []BatchQueue, err error) {
+	defer api.WrapError(ctx, &err)
+	if ctx, err = dg.access.BeginUnscoped(ctx, &c, access.ActListQueues); err != nil {
+		return nil, err
 	}
 	call, cancel := dg.db.Statement(ctx)
 	defer cancel()
 	for _, id := range firstQueues(b.Queues) {
-		page, err := dg.db.ListMessages(call, storage.ListMessagesParams{
-			QueueID:     id,
-			States:      []storage.State{storage.StateDead},
-			Batch:       b.ref,
-			After:       b.Queues[id] - 1,
-			OldestFirst: true,
-			Limit:       1,
-			Bounded:     true,
-		})
+		q, err := dg.db.GetQueueByID(call, id)
+		if errors.Is(err, storage.ErrQueueNotFound) || err == nil && !dg.access.Permits(&c, q.Name) {
+			continue
+		}
 		if err != nil {
-			return err
+			return nil, err
 		}
-		if len(page.Messages) > 0 {
-			b.deadIn, _ = dg.catalog.QueueName(ctx, id)
-			return nil
+		dead, err := dg.canRedrive(ctx, ref, b, id)
+		if err != nil {
+			return nil, err
 		}
+		queues = append(queues, BatchQueue{Name: q.Name, CanRedrive: dead})
 	}
-	return nil
+	return queues, nil
 }
 
 // findIncomingMembers looks for members of the batches among the oldest rows of the incoming table.
@@ -207,19 +271,20 @@ func (d *diagnosis) explainBatches() {
 	for _, b := range d.batches {
 		if b.held() {
 			held = append(held, b)
+			d.held[b.ref.Key] = true
 		} else {
 			waiting = append(waiting, b)
 		}
 	}
 	if len(held) > 0 {
-		d.explainHeld(held[0], len(held)-1)
+		d.explainHeld(held[0], len(d.held)-1)
 	}
 	if len(waiting) > 0 {
 		i := slices.IndexFunc(waiting, func(b *awaited) bool { return b.refusedIn != "" })
 		d.explainWaiting(waiting[max(i, 0)], len(waiting)-1)
 	}
 	if d.moreBatches {
-		d.warnings = append(d.warnings, fmt.Sprintf("only the oldest callbacks of queue %q were checked", d.queue.Name))
+		d.warnings = append(d.warnings, fmt.Sprintf("only some callbacks of queue %q were checked in full", d.queue.Name))
 	}
 }
 
@@ -227,16 +292,14 @@ func (d *diagnosis) explainBatches() {
 // members, or not at all, is for the application's owner to decide.
 func (d *diagnosis) explainHeld(b *awaited, others int) {
 	f := QueueFinding{Cause: api.CauseCallbackHeld, Problem: true, MessageID: wireid.Message(b.callback)}
-	advice := ""
-	if b.deadIn != "" && b.Outcome.Cancelled == 0 && !b.Cancelled && len(b.cycle) == 0 {
-		home := ""
-		if b.deadIn != b.ref.Queue {
-			home = " --batch-queue=" + api.ShellQuote(b.ref.Queue)
-		}
-		f.Command = api.QueueCommand("redrive --batch-key="+api.ShellQuote(b.ref.Key)+home, b.deadIn)
-		advice = " Fix the cause and redrive the dead members."
+	if b.deadIn != "" && b.Outcome.Cancelled == 0 && len(b.cycle) == 0 {
+		f.Command = b.redriveCommand()
 	}
-	d.add(f, "Callback %s is %s.%s%s %s", f.MessageID, b.text(), otherBatches(others, "held"), advice, b.decisions())
+	d.add(f, "Callback %s is %s.%s %s", f.MessageID, b.text(), otherBatches(others, "held"), b.decisions())
+}
+
+func (b *awaited) redriveCommand() string {
+	return api.QueueCommand(fmt.Sprintf("redrive --batch-key=%s --batch-queue=%s", api.ShellQuote(b.ref.Key), api.ShellQuote(b.ref.Queue)), b.deadIn)
 }
 
 func (d *diagnosis) explainWaiting(b *awaited, others int) {
@@ -293,7 +356,8 @@ func (b *awaited) text() string {
 	}
 }
 
-// decisions returns the sentences that say how to end the wait of a held callback.
+// decisions returns the sentences that say how to end the wait of a held callback. The one that
+// loses nothing comes first.
 func (b *awaited) decisions() string {
 	key := operand(b.ref.Queue, b.ref.Key)
 	cancel := api.QueueCommand("batch cancel", b.ref.Queue, key)
@@ -304,7 +368,11 @@ func (b *awaited) decisions() string {
 		return fmt.Sprintf("To end the cycle, run `%s`.", api.QueueCommand("cancel --id="+wireid.Message(b.callback), b.ref.Queue))
 	}
 	release := api.QueueCommand("batch release", b.ref.Queue, key)
-	return fmt.Sprintf("To run the callback without those members, run `%s`. To give up, run `%s`.", release, cancel)
+	text := fmt.Sprintf("To run the callback without the failed members, run `%s`. To give up, run `%s`.", release, cancel)
+	if b.deadIn == "" {
+		return text
+	}
+	return fmt.Sprintf("Fix the cause, and retry the dead members with `%s`. %s", b.redriveCommand(), text)
 }
 
 // operand quotes the argument that follows the queue in a command, so that it is not taken for a flag.

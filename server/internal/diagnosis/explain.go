@@ -76,6 +76,9 @@ func (dg *Diagnoser) findFlow(ctx context.Context, queue string, x *messageFacts
 	if x.batch, err = dg.readBatch(ctx, queue, m, nesting{}); err != nil || x.batch == nil {
 		return err
 	}
+	if x.batch.held() {
+		return dg.findDeadMember(ctx, x.batch)
+	}
 	return dg.findIncomingMembers(ctx, x.batch)
 }
 

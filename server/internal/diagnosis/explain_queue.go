@@ -132,6 +132,9 @@ func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, details bool
 	if err == nil {
 		err = dg.findRetryingKeys(ctx, d)
 	}
+	if err == nil {
+		dg.findLaggingKey(ctx, d)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -213,7 +216,9 @@ type diagnosis struct {
 	sampled                  time.Time // the local time of the sample
 	groups                   []Group   // set only if the queue has group limits
 	batches                  []*awaited
-	moreBatches              bool // some callbacks were not checked
+	held                     map[string]bool // the keys of the batches that hold a callback
+	lagging                  QueueFinding    // set if the messages of an ordering key wait long for their turn
+	moreBatches              bool            // some callbacks were not checked
 	inFlightLimit, rateLimit bool
 	size                     int64 // unfinished messages; set only if the queue has MaxMessages
 	faults                   []fault.Report
@@ -275,6 +280,9 @@ func (d *diagnosis) explain() {
 	// While a whole destination is failing or held, explainBacklog would wrongly blame the workers.
 	if d.Ready > 0 && !d.queue.Paused && !d.destinationDown() {
 		d.explainBacklog()
+	}
+	if d.lagging.Description != "" && !d.destinationDown() {
+		d.add(d.lagging, "%s", d.lagging.Description)
 	}
 	d.explainPausedGroups()
 	d.explainGroupLimits()

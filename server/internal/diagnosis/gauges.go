@@ -32,7 +32,7 @@ func newQueueGauges(dg *Diagnoser) *queueGauges {
 		oldest:          desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
 		estimated:       desc("queuebox_queue_messages_estimated", "1 if any of the queue's message counts is an estimate.", "queue"),
 		incoming:        desc("queuebox_queue_incoming_messages", "Messages from client transactions that await ingestion, up to 10,000.", "queue"),
-		oldestDue:       desc("queuebox_queue_oldest_due_age_seconds", "Longest wait of a due message for a worker, its group or ingestion.", "queue"),
+		oldestDue:       desc("queuebox_queue_oldest_due_age_seconds", "Longest wait of a due message for a worker, its group, its ordering key or ingestion.", "queue"),
 		oldestClaim:     desc("queuebox_queue_oldest_claim_age_seconds", "Duration so far of the longest running attempt.", "queue"),
 		paused:          desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
 		countAge:        desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),

@@ -176,7 +176,7 @@ func suspect(q *counts.Queue, recent history.Series) suspicion {
 	stalled := st.Ready+st.LeaseExpired+st.Running == 0
 	full := q.MaxMessages > 0 && st.Live() >= q.MaxMessages
 	heldUp := st.Blocked > 0 && (stalled || st.Dead > 0 || st.Delayed() > 0 || running > NormalWait || len(PausedGroups(q.Queue)) > 0)
-	backlog := !q.Paused && (waiting || st.LeaseExpired > 0)
+	backlog := !q.Paused && (waiting || st.LeaseExpired > 0 || st.Age(st.OldestBehind) > normalBurst)
 	uningested := !st.OldestIncoming.IsZero() && st.AsOf.Sub(st.OldestIncoming) > NormalWait
 	mayBeUnhandled := st.Delayed() > 0 && recent.Total().Released > 0
 	if backlog || mayBeUnhandled || uningested || full || heldUp || running > 2*q.DefaultLease {

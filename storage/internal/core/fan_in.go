@@ -223,6 +223,26 @@ func (b *Batch) schedule(now time.Time) {
 // HoldsStrict reports whether failed members hold the callbacks that have RequireSuccess.
 func (b *Batch) HoldsStrict() bool { return !b.Accepted && b.Outcome.Dead+b.Outcome.Cancelled > 0 }
 
+// Held reports whether a waiting callback will not be released even when every member has finished. b
+// may be nil.
+func (b *Batch) Held() bool {
+	return b != nil && (b.Cancelled && b.Callbacks > 0 || b.HoldsStrict() && b.Strict > 0)
+}
+
+// AwaitedBatches returns the distinct batches for which the callbacks wait.
+func AwaitedBatches(callbacks []storage.SampledCallback) []Key {
+	return SortKeys(Map(callbacks, awaitedBy))
+}
+
+// MarkHeld sets Held in the callbacks from the records of their batches.
+func MarkHeld(callbacks []storage.SampledCallback, records map[Key]*Batch) {
+	for i, c := range callbacks {
+		callbacks[i].Held = records[awaitedBy(c)].Held()
+	}
+}
+
+func awaitedBy(c storage.SampledCallback) Key { return Key{QueueID: c.Ref.QueueID, Name: c.Batch} }
+
 // Due reports whether a callback can be released, unless a member is in the incoming table.
 func (b *Batch) Due() bool {
 	free := b.Callbacks

@@ -108,3 +108,13 @@ func AddSampled(out *storage.QueueSample, m storage.SampledMessage) {
 		}
 	}
 }
+
+// OldestBehind returns [storage.QueueStats.OldestBehind] for the keys at the database time now.
+func OldestBehind(keys []storage.BlockedKey, now time.Time) (oldest time.Time) {
+	for _, k := range keys {
+		if k.Lag(now) > 0 {
+			oldest = Earlier(oldest, k.NextReadyTime)
+		}
+	}
+	return oldest
+}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 const (
@@ -96,6 +97,13 @@ func (n *counter) stats(ctx context.Context, o storage.CountOptions) (st storage
 	}
 	if err == nil {
 		st, err = core.Count(ctx, n, &first, limit)
+	}
+	if err == nil && st.Blocked > 0 {
+		var keys []storage.BlockedKey
+		err = n.c.each(ctx, qSampleKeys, args(arg("queue_id", n.queueID), arg("limit", limit)), func(r Row) error {
+			return sqlrows.AddBlockedKey(&keys, n.queueID, r.Scan)
+		})
+		st.OldestBehind = core.OldestBehind(keys, n.now)
 	}
 	st.Incoming = incoming
 	st.OldestIncoming = utc(oldest)

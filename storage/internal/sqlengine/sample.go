@@ -44,21 +44,33 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 
 // sampleParked adds the deferred members of groups and the waiting callbacks to out.
 func (c *session) sampleParked(ctx context.Context, p storage.SampleParams, out *storage.QueueSample) error {
-	var deferred, callbacks []core.Member
-	queue := arg("queue_id", p.QueueID)
-	err := c.pipeline(ctx,
-		queryStep(qSampleDeferred, args(queue, arg("limit", p.Rows)), scanMembers(&deferred)),
-		queryStep(qSampleCallbacks, args(queue, arg("limit", p.Keys)), scanMembers(&callbacks)))
 	ref := func(m core.Member) storage.Ref {
 		return storage.Ref{QueueID: p.QueueID, Position: core.PositionOf(m.ID, true), Created: m.CreateTime.UnixMicro()}
 	}
+	addCallback := func(row Row) error {
+		var (
+			m    core.Member
+			flow string
+		)
+		err := row.Scan(&m.ID, &m.CreateTime, &flow)
+		out.Callbacks = append(out.Callbacks, storage.SampledCallback{Ref: ref(m), Batch: storage.DecodeFlow(flow).AfterBatch})
+		return err
+	}
+	var deferred []core.Member
+	queue := arg("queue_id", p.QueueID)
+	err := c.pipeline(ctx,
+		queryStep(qSampleDeferred, args(queue, arg("limit", p.Rows)), scanMembers(&deferred)),
+		queryStep(qSampleCallbacks, args(queue, arg("limit", p.Keys)), addCallback))
 	for _, m := range deferred {
 		if m.ReadyTime.After(out.Now) {
 			core.AddSampled(out, storage.SampledMessage{Ref: ref(m), State: storage.StatePending, Priority: m.Priority, ReadyTime: m.ReadyTime.UTC()})
 		}
 	}
-	for _, m := range callbacks {
-		out.Callbacks = append(out.Callbacks, ref(m))
+	if err != nil || len(out.Callbacks) == 0 {
+		return err
 	}
+	records := batchRecords{}
+	err = c.pipeline(ctx, records.readStep(c, qBatchRead, core.AwaitedBatches(out.Callbacks)...))
+	core.MarkHeld(out.Callbacks, records)
 	return err
 }

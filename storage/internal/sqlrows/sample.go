@@ -55,7 +55,7 @@ func (s Sampler) Sample(p storage.SampleParams) (out storage.QueueSample, err er
 		if err := s.Keys(func(scan func(...any) error) error {
 			keys++
 			out.MoreKeys = keys == p.Keys
-			return addBlockedKey(&out, p.QueueID, scan)
+			return AddBlockedKey(&out.Keys, p.QueueID, scan)
 		}); err != nil {
 			return out, err
 		}
@@ -92,16 +92,15 @@ func scanSampled(queueID int64, scan func(...any) error) (m storage.SampledMessa
 	return m, err
 }
 
-// addBlockedKey scans a row of sample_keys. It adds that ordering key to the sample if one of
+// AddBlockedKey scans a row of sample_keys. It adds that ordering key to keys if one of
 // the key's messages is waiting behind another.
-func addBlockedKey(out *storage.QueueSample, queueID int64, scan func(...any) error) error {
+func AddBlockedKey(keys *[]storage.BlockedKey, queueID int64, scan func(...any) error) error {
 	var (
-		k              storage.BlockedKey
-		waiting        bool
-		head, state    sql.NullInt64
-		created, ready sql.NullTime
+		k                    storage.BlockedKey
+		head, state          sql.NullInt64
+		next, created, ready sql.NullTime
 	)
-	if err := scan(&k.Name, &waiting, &head, &created, &state, &ready); err != nil || !waiting {
+	if err := scan(&k.Name, &next, &head, &created, &state, &ready); err != nil || !next.Valid {
 		return err
 	}
 	if head.Valid {
@@ -109,6 +108,7 @@ func addBlockedKey(out *storage.QueueSample, queueID int64, scan func(...any) er
 		k.State = storage.State(state.Int64)
 		k.ReadyTime = ready.Time.UTC()
 	}
-	out.Keys = append(out.Keys, k)
+	k.NextReadyTime = next.Time.UTC()
+	*keys = append(*keys, k)
 	return nil
 }

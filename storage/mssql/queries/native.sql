@@ -181,13 +181,12 @@ OUTER APPLY ({{head_of "m.key_id" "o.id, o.state"}}) AS h
 WHERE m.id = @id AND m.queue_id = @queue_id;
 
 -- name: sample_keys
--- Returns a queue's first ordering keys by name. Each row says whether the key has a parked
+-- Returns a queue's first ordering keys by name. Each row has the ready time of the first parked
 -- message. It also describes the key's head, or else the dead message that blocks the key. Takes no
 -- locks. The result may include uncommitted changes.
 SELECT sampled.name,
-    CAST(CASE WHEN EXISTS (SELECT 1 FROM queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_key))
-        WHERE m.key_id = sampled.key_id AND m.key_id IS NOT NULL AND m.waits_for = {{waits.key}}) THEN 1
-            ELSE 0 END AS bit) AS waiting,
+    (SELECT TOP (1) m.ready_time FROM queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_key))
+        WHERE m.key_id = sampled.key_id AND m.key_id IS NOT NULL AND m.waits_for = {{waits.key}} ORDER BY m.id) AS next_ready,
     COALESCE(h.id, d.id) * 2 + 1 AS head, COALESCE(h.create_time, d.create_time) AS create_time,
     COALESCE(h.state, d.state) AS state, h.ready_time
 FROM (SELECT TOP (@limit) k.key_id, k.name, k.blocked_by

@@ -132,12 +132,12 @@ LEFT JOIN message AS h FORCE INDEX (message_head) ON m.waits_for = {{waits.key}}
 WHERE m.id = :id AND m.queue_id = :queue_id
 
 -- name: sample_keys
--- Returns a queue's first :limit ordering keys in name order. Each row reports whether the key has
--- a parked message. It also describes the key's head or, if there is no head, the dead message that
+-- Returns a queue's first :limit ordering keys in name order. Each row has the ready time of the first
+-- parked message. It also describes the key's head or, if there is no head, the dead message that
 -- blocks the key. Takes no locks.
 SELECT sampled.name,
-    (SELECT 1 FROM message AS m FORCE INDEX (message_key) WHERE m.key_id = sampled.key_id
-        AND m.stage = {{stage.parked}} AND m.waits_for = {{waits.key}} LIMIT 1) IS NOT NULL AS waiting,
+    (SELECT m.ready_time FROM message AS m FORCE INDEX (message_key) WHERE m.key_id = sampled.key_id
+        AND m.stage = {{stage.parked}} AND m.waits_for = {{waits.key}} ORDER BY m.key_id, m.stage, m.id LIMIT 1) AS next_ready,
     COALESCE(h.id, d.id) * 2 + 1 AS head, COALESCE(h.create_time, d.create_time) AS create_time,
     COALESCE(h.state, d.state) AS state, h.ready_time
 FROM (SELECT k.key_id, k.name, k.blocked_by FROM ordering_key AS k FORCE INDEX (ordering_key_name)

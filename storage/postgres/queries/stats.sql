@@ -248,14 +248,14 @@ ORDER BY ready_time, position LIMIT :limit::bigint
 -- name: sample_callbacks
 -- Returns some of a queue's waiting callbacks. Takes no locks.
 -- Index: message_callback.
-SELECT m.position, m.create_time {{waiting_callbacks}}
+SELECT m.position, m.create_time, m.after_batch {{waiting_callbacks}}
 
 -- name: sample_keys
--- Returns a queue's first ordering keys by name. Each row says whether the key has a parked
+-- Returns a queue's first ordering keys by name. Each row has the ready time of the first parked
 -- message. It also describes the key's head, or else the dead message that blocks it. Takes no locks.
 -- Indexes: ordering_key_name_key, message_parked, message_head, dead_pkey.
 SELECT k.name,
-    (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}} LIMIT 1) IS NOT NULL,
+    (SELECT m.ready_time FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}} ORDER BY m.position LIMIT 1),
     coalesce(h.position, d.position), coalesce(h.create_time, d.create_time), coalesce(h.state, d.state), h.ready_time
 FROM (
     -- The two ranges omit the names of groups.

@@ -112,11 +112,12 @@ LEFT JOIN message AS h INDEXED BY message_head
 WHERE m.id = :id AND m.queue_id = :queue_id
 
 -- name: sample_keys
--- Returns a queue's first :limit ordering keys in name order. Each row reports whether the key has
--- a parked message. It also describes the key's head or, if there is no head, the dead message that
+-- Returns a queue's first :limit ordering keys in name order. Each row has the ready time of the first
+-- parked message. It also describes the key's head or, if there is no head, the dead message that
 -- blocks the key.
 SELECT k.name,
-    EXISTS (SELECT 1 FROM message AS m INDEXED BY message_key WHERE m.key_id = k.key_id AND m.waits_for = {{waits.key}}),
+    (SELECT m.ready_time FROM message AS m INDEXED BY message_key WHERE m.key_id = k.key_id AND m.waits_for = {{waits.key}}
+        ORDER BY m.id LIMIT 1),
     coalesce(h.id, d.id) * 2 + 1, coalesce(h.create_time, d.create_time), coalesce(h.state, d.state), h.ready_time
 FROM ordering_key AS k INDEXED BY ordering_key_name
 LEFT JOIN message AS h INDEXED BY message_head ON h.key_id = k.key_id AND h.waits_for < {{waits.key}}

@@ -93,6 +93,6 @@ ORDER BY m.wait_name, m.wait_rank, m.wait_time, m.id {{limit ":limit"}}
 
 -- name: sample_callbacks
 -- Returns some of a queue's waiting callbacks. Takes no locks.
-SELECT {{top ":limit"}} {{member_columns}}
+SELECT {{top ":limit"}} m.id, m.create_time, m.flow
 {{parked_for waits.batch}}
 ORDER BY m.wait_name {{limit ":limit"}}
