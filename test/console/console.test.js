@@ -426,6 +426,62 @@ describe("console", { concurrency: 3 }, () => {
     assert.deepEqual(await paused(), []);
   });
 
+  test("held batches with members in another queue are repaired from the overview", async (t) => {
+    const s = await Server.start();
+    const [imports, rows] = [await s.queue("imports"), await s.queue("rows")];
+    const callbacks = {};
+    for (const batchKey of ["march", "april", "may"]) {
+      await rows.addDead(2, "the warehouse is down", { batchKey, batchQueue: imports.name });
+      [callbacks[batchKey]] = await imports.enqueue(1, { afterBatch: batchKey, requireSuccess: true });
+    }
+    const page = await open(t, s, "/");
+    const openCallback = async (key) => {
+      await page.goto("/");
+      await reloadUntil(main(page), `held by batch "${key}"`);
+      if (key === "march") await review(page, "overview-held-batch");
+      await follow(link(page, "View callback"));
+    };
+
+    await openCallback("march");
+    await review(page, "message-held-callback");
+    await page.locator("code.command").first().click();
+    assert.equal(await page.evaluate(() => String(getSelection())), "queuebox-server redrive --batch-key=march --batch-queue=imports rows");
+    await follow(link(page, "Members in rows"));
+    assert.equal((await listed(page)).length, 2);
+    await page.goBack();
+    await follow(button(page, "Redrive dead members in rows"));
+    await confirm(page, "Redrive 2 messages", "Returned 2 messages");
+    await review(page, "bulk-batch-redriven");
+    await rows.settle(await rows.claim(2), "complete");
+    await imports.settle(await imports.claim(1), "complete");
+
+    await openCallback("april");
+    await follow(link(page, "Release batch"));
+    await follow(button(page, "Release batch"));
+    await imports.settle(await imports.claim(1), "complete");
+
+    await openCallback("may");
+    await follow(link(page, "Cancel batch"));
+    await review(page, "batch-cancel");
+    await follow(button(page, "Cancel batch"));
+    assert.deepEqual(await imports.ids("COMPLETED"), [callbacks.march, callbacks.april].sort());
+    assert.deepEqual(await imports.ids("CANCELLED"), [callbacks.may]);
+  });
+
+  test("an action on one message leads back to the filtered list", async (t) => {
+    const q = await server.queue("filtered");
+    const [selected, opened, left] = await q.addDead(3, "bounced");
+    await q.addDead(1, "disk full");
+    const page = await open(t, server, q.url("/messages", { status: "dead", search: "bounced" }));
+    for (const choose of [() => checkbox(page, selected).check(), () => follow(link(page, `…${short(opened)}`))]) {
+      await choose();
+      await follow(button(page, "Redrive"));
+      await confirm(page, "Redrive 1 message", "Returned 1 message");
+      await follow(link(page, "Back to the list"));
+    }
+    assert.deepEqual(await listed(page), [left]);
+  });
+
   test("a schedule is paused, run and resumed", async (t) => {
     const q = await server.queue("reports");
     await server.call("Admin/PutSchedule", { schedule: { queue: q.name, name: "yearly", cron: "0 3 1 1 *" } });

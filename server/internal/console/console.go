@@ -100,6 +100,10 @@ func New(cfg Config) http.Handler {
 		"GET /dead-letters":     c.deadLetters,
 		"POST /bulk/preview":    c.previewBulk,
 		"POST /bulk/run":        c.runBulk,
+		"GET /batch/release":    c.confirmBatch(false),
+		"POST /batch/release":   c.releaseBatch,
+		"GET /batch/cancel":     c.confirmBatch(true),
+		"POST /batch/cancel":    c.cancelBatch,
 		"GET /refused":          c.refused,
 		"POST /refused/retry":   c.retryRefused,
 		"GET /workers":          c.workers,
@@ -216,6 +220,12 @@ func (r *request) Notice() string {
 		return "The group is paused. Its running messages continue."
 	case "group-resumed":
 		return "The group is resumed."
+	case "batch-released":
+		return "The batch is released. Its callbacks run once no member is unfinished."
+	case "batch-cancelled":
+		return "The batch is cancelled. The workers of its running members were asked to stop."
+	case "batch-partly-cancelled":
+		return "The batch is cancelled, but its members still run in the queues on which you lack the producer role."
 	case "schedule-paused":
 		return "The schedule is paused. It skips the runs that fall within the pause."
 	case "schedule-resumed":

@@ -143,7 +143,7 @@ func (r *request) filter() (api.Filter, []string, error) {
 // holds alternating names and values of parameters to add or replace.
 func (r *request) FilterLink(path string, pairs ...any) string {
 	query := url.Values{"queue": {r.Queue}}
-	for _, name := range filterParams() {
+	for _, name := range append(filterParams(), "list") {
 		if r.Param(name) != "" {
 			query[name] = r.http.Form[name]
 		}
@@ -158,4 +158,20 @@ func unlessEdited(filled, submitted string) string {
 		return filled
 	}
 	return submitted
+}
+
+// ListQuery returns the query of a filtered list, or "" if the list has no filter. A message's page
+// passes it on to its actions in the parameter "list".
+func (r *request) ListQuery() string {
+	address := r.FilterLink("", "queue", "", "list", "")
+	return strings.TrimPrefix(address, "?")
+}
+
+// ListLink returns the address of the list from which the user came to an action.
+func (r *request) ListLink() string {
+	query, err := url.ParseQuery(r.Param("list"))
+	if err != nil || len(query) == 0 {
+		return r.FilterLink("/messages", "id", "", "list", "")
+	}
+	return withQuery("/messages", query, []any{"queue", r.Queue})
 }

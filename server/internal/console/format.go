@@ -44,6 +44,7 @@ func templateFuncs() template.FuncMap {
 		"size":         size,
 		"skipLabel":    skipLabel,
 		"sparkline":    sparkline,
+		"splitAdvice":  splitAdvice,
 		"statusBadge":  statusBadge,
 		"statusCounts": statusCounts,
 		"timestamp":    timestamp,
@@ -100,12 +101,12 @@ func rate(v float64) string {
 // they differ even between consecutive messages.
 func shortID(id string) string { return id[len(id)-8:] }
 
-// abbreviate shortens each occurrence of a message id in text. The id may be empty.
+// abbreviate shortens each occurrence of a message id in text, outside its commands. The id may be empty.
 func abbreviate(text, id string) string {
 	if id == "" {
 		return text
 	}
-	return strings.ReplaceAll(text, id, "…"+shortID(id))
+	return editProse(text, func(prose string) string { return strings.ReplaceAll(prose, id, "…"+shortID(id)) })
 }
 
 func timestamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }

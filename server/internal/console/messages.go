@@ -95,6 +95,8 @@ func delays(f *finding, id string, m *storage.Message, x *diagnosis.Explanation)
 		return f.Problem && m.State == storage.StatePending
 	case api.CauseDestinationFailing, api.CauseHighFailureRate, api.CauseWorkerCrashLooping:
 		return f.Problem
+	case api.CauseCallbackHeld:
+		return false // the message's own explanation has the same advice
 	case api.CauseRepeatedReleases:
 		// With a message id, the finding is about unhandled messages only.
 		return f.Problem && (f.MessageID == "" || f.MessageID == x.BlockingMessageID || m.ReasonCode == api.CodeUnhandled)
@@ -108,13 +110,14 @@ var exactTime = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z`)
 // Blocker formats text, which explains why a message cannot be claimed, as a sentence with readable
 // timestamps.
 func (r *request) Blocker(text string) string {
-	return sentence(exactTime.ReplaceAllStringFunc(text, func(s string) string {
+	readable := func(s string) string {
 		t, err := time.Parse(time.RFC3339Nano, s)
 		if err != nil {
 			return s
 		}
 		return timestamp(t) + " (" + relative(t, r.Now) + ")"
-	}))
+	}
+	return sentence(editProse(text, func(prose string) string { return exactTime.ReplaceAllStringFunc(prose, readable) }))
 }
 
 // download sends a payload or result as a file. The content type is fixed, because a producer could
