@@ -3,6 +3,7 @@ package docs
 import (
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -54,6 +55,17 @@ func TestMoveAQueueGuide(t *testing.T) {
 	require.NoError(t, err)
 
 	page := readFile(t, d.page)
+	require.Less(t, strings.Index(page, "doctest: batches"), strings.Index(page, "stop the workers"))
+	cli(source, "enqueue", "rows", "--payload=x", "--batch-key=running", "--batch-queue=imports")
+	cli(source, "enqueue", "rows", "--payload=x", "--batch-key=held", "--batch-queue=imports")
+	cli(source, "enqueue", "imports", "--payload=x", "--after-batch=held", "--require-success")
+	cli(source, "cancel", "rows", "--batch-key=held", "--yes")
+	batches := func() []string { return regexp.MustCompile(`(?m)^\w+ \w+$`).FindAllString(d.run("batches"), -1) }
+	require.Equal(t, []string{"imports held", "imports running"}, batches())
+	cli(source, "batch", "cancel", "imports", "held", "--yes")
+	cli(source, "batch", "cancel", "imports", "running", "--yes")
+	require.Empty(t, batches())
+
 	for _, step := range []string{"stop", "refused", "settings", "export", "import", "verify", "switch"} {
 		out := d.run(step)
 		require.NotContains(t, out, "warning")
