@@ -158,8 +158,8 @@ const (
 	SkipReason_SKIP_REASON_WOULD_EXPIRE SkipReason = 7
 	// The message is a callback, and its copy would have no batch to wait for.
 	SkipReason_SKIP_REASON_CALLBACK SkipReason = 8
-	// The message can never run again: a newer version has replaced it, or it is a callback of a
-	// cancelled batch.
+	// The message can never run again: a newer version has replaced it, or it is a member or a
+	// callback of a cancelled batch.
 	SkipReason_SKIP_REASON_OBSOLETE SkipReason = 9
 )
 
@@ -234,7 +234,8 @@ const (
 	QueueCause_QUEUE_CAUSE_PAUSED QueueCause = 4
 	// Messages are ready, but no worker is claiming them.
 	QueueCause_QUEUE_CAUSE_NO_WORKERS QueueCause = 5
-	// Messages are ready, but the workers have requested no more messages or are not keeping up.
+	// Messages are ready, but the workers have requested no more messages or are not keeping up,
+	// with the whole queue or with one ordering key.
 	QueueCause_QUEUE_CAUSE_WORKERS_BUSY QueueCause = 6
 	// An attempt has been running for more than twice the queue's default lease.
 	QueueCause_QUEUE_CAUSE_LONG_RUNNING QueueCause = 7
@@ -2197,8 +2198,8 @@ type GetQueueStatsResponse struct {
 	// The statuses whose counts are estimates. Counts are exact while the queue has fewer than 10,000
 	// unfinished, 10,000 completed and 10,000 dead messages.
 	EstimatedStatuses []MessageStatus `protobuf:"varint,17,rep,packed,name=estimated_statuses,json=estimatedStatuses,proto3,enum=queuebox.v1.MessageStatus" json:"estimated_statuses,omitempty"`
-	// Longest time that any due message has waited for a worker, for a slot in its group or for
-	// ingestion, in milliseconds.
+	// Longest time that any due message has waited for a worker, for a slot in its group, for its
+	// ordering key or for ingestion, in milliseconds. A key whose first message is delayed is left out.
 	OldestDueAgeMs int64 `protobuf:"varint,18,opt,name=oldest_due_age_ms,json=oldestDueAgeMs,proto3" json:"oldest_due_age_ms,omitempty"`
 	// Messages that client transactions have committed and that await ingestion. Counting stops at
 	// 10,000.
@@ -2630,7 +2631,7 @@ type MessageFilter struct {
 	SearchPayload bool `protobuf:"varint,19,opt,name=search_payload,json=searchPayload,proto3" json:"search_payload,omitempty"`
 	// Batch whose members to match.
 	BatchKey *string `protobuf:"bytes,20,opt,name=batch_key,json=batchKey,proto3,oneof" json:"batch_key,omitempty"`
-	// Home queue of batch_key. The default is the queue of the request.
+	// Home queue of batch_key. By default, the key matches in any home queue.
 	BatchQueue *string `protobuf:"bytes,21,opt,name=batch_queue,json=batchQueue,proto3,oneof" json:"batch_queue,omitempty"`
 	// Batch whose callbacks to match.
 	AfterBatch    *string `protobuf:"bytes,22,opt,name=after_batch,json=afterBatch,proto3,oneof" json:"after_batch,omitempty"`
@@ -4343,7 +4344,8 @@ func (x *RedriveMessagesResponse) GetReport() *RunReport {
 }
 
 // RescheduleMessagesRequest selects pending messages and their new available_time. With delay_ms
-// or available_time, it postpones them. With neither, delayed messages become claimable now.
+// or available_time, it postpones them. With neither, retrying messages become claimable now; for
+// scheduled ones, see allow_earlier.
 //
 // A message keeps its attempt count, its expire_time and its position among the messages with the
 // same ordering key. SkipReason lists the messages that are left as they are.
@@ -4368,6 +4370,8 @@ type RescheduleMessagesRequest struct {
 	// with other conditions.
 	All bool `protobuf:"varint,8,opt,name=all,proto3" json:"all,omitempty"`
 	// If true, delay_ms or available_time also applies to messages that are due after the new time.
+	// Without those, it includes the scheduled messages that the filter names neither by ID nor by
+	// status.
 	AllowEarlier  bool `protobuf:"varint,9,opt,name=allow_earlier,json=allowEarlier,proto3" json:"allow_earlier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

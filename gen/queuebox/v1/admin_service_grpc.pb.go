@@ -81,8 +81,8 @@ const (
 // messages, it also ignores those that finish after its start. A run commits in batches and is not
 // atomic. A request that has a resume_token is safe to retry. To make the first request safe too,
 // finish a dry run and pass its last token, which starts a run over the same messages. A run that
-// purges, cancels or postpones pending messages by status goes newest first, so that it does not
-// reach the messages that it unblocks.
+// purges, cancels or postpones pending messages goes newest first, and the first two begin with
+// waiting callbacks, so that the run does not unblock the messages that it selects.
 type AdminServiceClient interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(ctx context.Context, in *GetServerInfoRequest, opts ...grpc.CallOption) (*GetServerInfoResponse, error)
@@ -603,8 +603,8 @@ func (c *adminServiceClient) PreviewSchedule(ctx context.Context, in *PreviewSch
 // messages, it also ignores those that finish after its start. A run commits in batches and is not
 // atomic. A request that has a resume_token is safe to retry. To make the first request safe too,
 // finish a dry run and pass its last token, which starts a run over the same messages. A run that
-// purges, cancels or postpones pending messages by status goes newest first, so that it does not
-// reach the messages that it unblocks.
+// purges, cancels or postpones pending messages goes newest first, and the first two begin with
+// waiting callbacks, so that the run does not unblock the messages that it selects.
 type AdminServiceServer interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(context.Context, *GetServerInfoRequest) (*GetServerInfoResponse, error)

@@ -63,7 +63,8 @@ type EnqueueRequest struct {
 	// group separately, and groups take turns.
 	GroupKey string `protobuf:"bytes,16,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
 	// If true, the message supersedes the older messages that have the same ordering_key, which is
-	// required, unless they are running. Together with delay_ms, this debounces the key.
+	// required, unless they are running. Together with delay_ms, this debounces the key. It cannot be
+	// combined with batch_key, and such a follow-up inherits no batch.
 	ReplacePending bool `protobuf:"varint,19,opt,name=replace_pending,json=replacePending,proto3" json:"replace_pending,omitempty"`
 	// With replace_pending, the longest time for which replacements may postpone the work, in
 	// milliseconds from the first replaced message; 0 means unlimited. At least delay_ms.
@@ -83,7 +84,8 @@ type EnqueueRequest struct {
 	RequireSuccess bool `protobuf:"varint,24,opt,name=require_success,json=requireSuccess,proto3" json:"require_success,omitempty"`
 	// A follow-up without a group_key joins the group of the completed message, unless this is true.
 	LeaveGroup bool `protobuf:"varint,25,opt,name=leave_group,json=leaveGroup,proto3" json:"leave_group,omitempty"`
-	// A follow-up without a batch_key joins the batch of the completed message, unless this is true.
+	// A follow-up without a batch_key joins the batch of the completed message, unless this or
+	// replace_pending is true.
 	LeaveBatch    bool `protobuf:"varint,26,opt,name=leave_batch,json=leaveBatch,proto3" json:"leave_batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

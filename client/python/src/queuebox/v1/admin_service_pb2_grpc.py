@@ -23,8 +23,8 @@ class AdminServiceStub(object):
     messages, it also ignores those that finish after its start. A run commits in batches and is not
     atomic. A request that has a resume_token is safe to retry. To make the first request safe too,
     finish a dry run and pass its last token, which starts a run over the same messages. A run that
-    purges, cancels or postpones pending messages by status goes newest first, so that it does not
-    reach the messages that it unblocks.
+    purges, cancels or postpones pending messages goes newest first, and the first two begin with
+    waiting callbacks, so that the run does not unblock the messages that it selects.
     """
 
     def __init__(self, channel):
@@ -248,8 +248,8 @@ class AdminServiceServicer(object):
     messages, it also ignores those that finish after its start. A run commits in batches and is not
     atomic. A request that has a resume_token is safe to retry. To make the first request safe too,
     finish a dry run and pass its last token, which starts a run over the same messages. A run that
-    purges, cancels or postpones pending messages by status goes newest first, so that it does not
-    reach the messages that it unblocks.
+    purges, cancels or postpones pending messages goes newest first, and the first two begin with
+    waiting callbacks, so that the run does not unblock the messages that it selects.
     """
 
     def GetServerInfo(self, request, context):
@@ -768,8 +768,8 @@ class AdminService(object):
     messages, it also ignores those that finish after its start. A run commits in batches and is not
     atomic. A request that has a resume_token is safe to retry. To make the first request safe too,
     finish a dry run and pass its last token, which starts a run over the same messages. A run that
-    purges, cancels or postpones pending messages by status goes newest first, so that it does not
-    reach the messages that it unblocks.
+    purges, cancels or postpones pending messages goes newest first, and the first two begin with
+    waiting callbacks, so that the run does not unblock the messages that it selects.
     """
 
     @staticmethod
