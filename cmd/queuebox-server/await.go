@@ -30,6 +30,7 @@ type listenerTLS map[net.Listener]*tls.Config
 // unavailable (D24). Meanwhile the listeners answer with the cause.
 func awaitStore(ctx context.Context, listeners listenerTLS, c storage.Config) (store storage.Store, err error) {
 	var cause atomic.Value
+	stopAnswering := func() {}
 	for n := range (retry.Policy{Delay: 100 * time.Millisecond, MaxDelay: 2 * time.Second, JitterPercent: 20}).Attempts(ctx) {
 		if store, err = backends.Open(ctx, c); err == nil || ctx.Err() != nil || !backends.Temporary(c.URL, err) {
 			break
@@ -38,9 +39,10 @@ func awaitStore(ctx context.Context, listeners listenerTLS, c storage.Config) (s
 			c.Logger.WarnContext(ctx, waitingForDatabase, slog.Any("error", explainStorage(c.URL, "", err)))
 		}
 		if n == 0 {
-			defer answerNotReady(listeners, &cause, c.Logger)()
+			stopAnswering = answerNotReady(listeners, &cause, c.Logger)
 		}
 	}
+	stopAnswering()
 	return store, err
 }
 
