@@ -162,6 +162,30 @@ linters:
         linters:
           - revive
 
+      # Only golangci-lint 2.12, which CI installs, reports the following. A nolint comment would
+      # be reported as unused by the version in tools.mod.
+      - text: "^(stringsbuilder|slicesbackward|fmtappendf):"
+        linters:
+          - modernize
+      # These methods are called through a generic interface.
+      - path: ^storage/internal/core/resolve\.go$
+        text: func (settlements|renewals)\.
+        linters:
+          - unused
+      # A shared statement must outlive the context of any one caller.
+      - path: ^server/internal/broker/batch/lane\.go$
+        linters:
+          - contextcheck
+      # The cancel function is kept in a map.
+      - path: ^server/authn/issuers\.go$
+        text: G118
+        linters:
+          - gosec
+      # The newer version needs these files' nolint comments.
+      - path: ^(examples/encryption/codec|server/internal/diagnosis/health_test)\.go$
+        linters:
+          - nolintlint
+
 formatters:
   enable:
     - gci

@@ -169,7 +169,7 @@ func dumper(t *testing.T, db *sql.DB) func(*testing.T) string {
 	require.NoError(t, db.QueryRowContext(ctx, `SELECT group_concat(format('SELECT json_object(''table'', %Q, %s) AS line FROM %s', s.name,
 		(SELECT group_concat(format('%Q, iif(typeof(%s) = ''blob'', lower(quote(%s)), %s)', name, name, name, name)) FROM pragma_table_xinfo(s.name)),
 		s.name), ' UNION ALL ') FROM sqlite_schema s WHERE type = 'table' AND name NOT IN ('queuebox_version', 'sqlite_sequence')`).Scan(&query))
-	dump, err := db.PrepareContext(ctx, "SELECT coalesce(group_concat(line, char(10)), '') FROM ("+query+")") //nolint:sqlclosecheck // closed with db
+	dump, err := db.PrepareContext(ctx, "SELECT coalesce(group_concat(line, char(10)), '') FROM ("+query+")")
 	require.NoError(t, err)
 	return func(t *testing.T) (text string) {
 		t.Helper()
