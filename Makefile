@@ -22,6 +22,8 @@ FUZZTIME ?= 30s
 FUZZ ?= .
 # Extra flags for golangci-lint in `make lint`.
 LINTFLAGS ?=
+# Cached findings keep the paths of the clone that produced them, so clones cannot share the cache.
+export GOLANGCI_LINT_CACHE := $(CURDIR)/.tools/lint-cache
 # An installed golangci-lint to use. By default, the version in tools.mod is built under .tools/.
 GOLANGCI_LINT ?=
 # The wrapper that starts the benchmarks' databases. WITH= uses only those that the environment names.
