@@ -65,7 +65,7 @@ type Messages interface {
 	// its ready time to now and change nothing else. The message then sorts after the waiting
 	// messages of the same priority. A message whose ready time is at or after its lease end has
 	// already been requeued and is not requeued again. Claim may limit the number of messages that
-	// it requeues.
+	// it requeues. It MUST NOT requeue a message whose Attempt is 1, which keeps its place.
 	//
 	// A failed Claim MUST change nothing, except that it may leave messages requeued and may have
 	// committed the claims that it reports in ClaimResult.Calls or ClaimResult.FindUnconfirmed. The

@@ -165,9 +165,9 @@ type dueBatch struct {
 func (b *dueBatch) full() bool { return b.count == maxDue || b.bytes >= maxUpdateBytes }
 
 // move moves m to the ready stage as part of batch. A message whose lease has expired goes behind
-// those that are already waiting (C9).
+// those that are already waiting, unless that was its first attempt (C9).
 func (k *claimer) move(m *message, batch *dueBatch) {
-	if m.Stage == stageLeased && m.ReadyTime.Before(m.LeaseEnd) {
+	if m.Stage == stageLeased && m.Attempt > 1 && m.ReadyTime.Before(m.LeaseEnd) {
 		m.ReadyTime = k.now
 		k.res.Requeued = append(k.res.Requeued, m.ID.Key)
 	}

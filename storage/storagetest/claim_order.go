@@ -19,6 +19,7 @@ func claimOrderTests() []testCase {
 		{name: "C9_lower_position_first", clocks: bothClocks, run: orderPosition},
 		{name: "C9_requeued_messages_use_new_ready_time", clocks: settable, run: orderRetries},
 		{name: "C9_expired_lease_keeps_its_priority", clocks: settable, run: orderExpired},
+		{name: "C9_expired_first_attempt_keeps_its_place", clocks: settable, run: orderExpiredFirst},
 		{name: "C9_expired_lease_goes_behind_waiting_messages", clocks: settable, run: orderExpiredLast},
 		{name: "C9_expired_lease_is_not_starved", clocks: settable, run: orderExpiredNotStarved},
 		{name: "C9_calls_are_served_in_order", clocks: settable, run: orderCalls},
@@ -89,8 +90,26 @@ func orderExpired(t *testing.T, e *env) {
 	require.Equal(t, []storage.Ref{high, middle, low, lowest}, refsOf(e.claimN(t, 10)))
 }
 
-// orderExpiredLast checks that messages with expired leases are claimed after messages that were
-// already waiting. Otherwise, messages whose handlers hang would delay healthy ones.
+// orderExpiredFirst checks that a crashed worker's messages do not wait for a later backlog.
+func orderExpiredFirst(t *testing.T, e *env) {
+	for _, maxInFlight := range []int32{0, 100} {
+		s := settings()
+		s.MaxInFlight = maxInFlight
+		e := e.withQueue(e.newQueue(t, s))
+		crashed := []storage.Ref{e.enqueueOne(t), e.enqueueOne(t, ordered("key"))}
+		e.claimExactly(t, crashed...)
+		e.advance(t, time.Second)
+		backlog := e.enqueueN(t, 20)
+		e.complete(t, e.claimOne(t))
+		e.advance(t, lease-time.Second)
+		got := append(e.claimWithID(t, "A", claimID(1), 1).Messages, e.claimN(t, 100)...)
+		require.Equal(t, slices.Concat(crashed, backlog[1:]), refsOf(got))
+		require.EqualValues(t, 2, got[0].Message.Attempt)
+	}
+}
+
+// orderExpiredLast checks that messages whose leases keep expiring are claimed after messages that
+// were already waiting. Otherwise, messages whose handlers hang would delay healthy ones.
 func orderExpiredLast(t *testing.T, e *env) {
 	for _, maxInFlight := range []int32{0, 100} {
 		s := settings()
@@ -98,6 +117,8 @@ func orderExpiredLast(t *testing.T, e *env) {
 		e := e.withQueue(e.newQueue(t, s))
 		hung := append(e.enqueueN(t, 19), e.enqueueOne(t, ordered("key")))
 		e.enqueueOne(t, ordered("key")) // waits behind the hung message with this ordering key
+		e.claimExactly(t, hung...)
+		e.advance(t, lease)
 		e.claimExactly(t, hung...)
 		for round := range 2 {
 			e.advance(t, lease-e.tick)
@@ -110,7 +131,7 @@ func orderExpiredLast(t *testing.T, e *env) {
 			first := e.claimWithID(t, "A", id, 1).Messages
 			got := slices.Concat(first, e.claimN(t, 100))
 			require.Equal(t, slices.Concat(healthy, hung), refsOf(got))
-			require.EqualValues(t, round+2, got[len(healthy)].Message.Attempt)
+			require.EqualValues(t, round+3, got[len(healthy)].Message.Attempt)
 			for _, c := range got[:len(healthy)] {
 				e.complete(t, c)
 			}
@@ -120,6 +141,8 @@ func orderExpiredLast(t *testing.T, e *env) {
 
 func orderExpiredNotStarved(t *testing.T, e *env) {
 	hung := e.enqueueOne(t)
+	e.claimOne(t)
+	e.advance(t, lease)
 	stale := e.claimOne(t)
 	backlog := e.enqueueN(t, 3)
 	e.advance(t, lease)

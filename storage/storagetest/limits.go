@@ -152,11 +152,11 @@ func inFlightExpires(t *testing.T, e *env) {
 	sameTime(t, e.now.Add(e.tick), res.LimitEnd, "the end of the first lease")
 	e.advance(t, e.tick)
 	got, res := e.claimLimited(t, 5, 1, storage.LimitInFlight)
-	require.Equal(t, refs[2:3], refsOf(got), "C9: a waiting message takes the slot")
+	require.Equal(t, refs[:1], refsOf(got), "C9: a first attempt keeps its place")
 	sameTime(t, e.now.Add(10*time.Second), res.LimitEnd, "the end of the second lease")
 	e.advance(t, 10*time.Second)
 	got, _ = e.claimLimited(t, 5, 1, storage.LimitInFlight)
-	require.Equal(t, refs[3:], refsOf(got))
+	require.Equal(t, refs[1:2], refsOf(got))
 }
 
 func inFlightRenewed(t *testing.T, e *env) {

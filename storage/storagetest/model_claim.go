@@ -120,6 +120,8 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 			if m.expired(mm) {
 				require.Equal(m.rt, mm.worker, c.PreviousWorkerID)
 				mm.failed = m.history(mm)
+			}
+			if m.requeues(mm) {
 				require.WithinRange(m.rt, c.Message.ReadyTime, mm.leaseEnd, m.now(), "C9: an expired lease is requeued")
 				mm.ready = c.Message.ReadyTime
 			}
@@ -138,9 +140,12 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 	return claims
 }
 
-// checkOrder verifies the order of the claimed messages (C9). If a message's previous lease
-// expired, only its priority is checked. Its order within that priority depends on which Claim call
-// requeued it, and the model does not track that.
+// requeues reports whether a claim moves mm behind the waiting messages (C9).
+func (m *model) requeues(mm *modelMessage) bool { return m.expired(mm) && mm.attempt > 1 }
+
+// checkOrder verifies the order of the claimed messages (C9). Of a requeued message, only the
+// priority is checked. Its order within that priority depends on which Claim call requeued it, and
+// the model does not track that.
 func (m *model) checkOrder(ready, got []*modelMessage) {
 	taken := map[*modelMessage]bool{}
 	last := map[bool]*modelMessage{}
@@ -150,7 +155,7 @@ func (m *model) checkOrder(ready, got []*modelMessage) {
 		if i > 0 {
 			require.GreaterOrEqual(m.rt, got[i-1].priority, mm.priority, "priority first")
 		}
-		if m.expired(mm) {
+		if m.requeues(mm) {
 			continue
 		}
 		if prev := last[true]; prev != nil {
@@ -164,7 +169,7 @@ func (m *model) checkOrder(ready, got []*modelMessage) {
 		}
 		for _, mm := range got {
 			require.GreaterOrEqual(m.rt, mm.priority, left.priority, "a higher priority was skipped")
-			if !m.expired(left) && !m.expired(mm) {
+			if !m.requeues(left) && !m.requeues(mm) {
 				require.True(m.rt, claimsBefore(mm, left), "%v was skipped in favor of %v", left.ref, mm.ref)
 			}
 		}

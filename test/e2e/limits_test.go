@@ -42,9 +42,9 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 		require.NoError(t, err)
 		got := <-ch
 		require.Len(t, got.GetMessages(), 1)
-		// An expired lease no longer counts toward max_in_flight, so the next message is delivered (C9).
+		// An expired lease no longer counts toward max_in_flight, so the message is delivered again (C9).
 		again := claimSoon(t, c, "q", time.Minute)
-		require.Equal(t, ids[4], again.GetMessage().GetMessageId())
+		require.Equal(t, ids[3], again.GetMessage().GetMessageId())
 		setLimits(t, c, &queueboxv1.Queue{MaxInFlight: new(int32(0))})
 		require.NotEmpty(t, claimSoon(t, c, "q", time.Minute))
 	})

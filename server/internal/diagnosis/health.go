@@ -165,13 +165,28 @@ func (d *diagnosis) explainFailures() {
 		d.add(QueueFinding{Cause: api.CauseHighFailureRate, Problem: true, Command: d.command("messages list")},
 			"%s%s", text, naming("The main error is", sum.Errors.Top(), d.retryError))
 	}
-	if first, _, ok := recurring(d.recent, func(p *history.Point) bool { return p.Lost > 0 }); ok {
+	if first, _, ok := recurring(d.recent, newLosses(d.recent)); ok {
 		h = from(d.recent, first)
 		sum := h.Total()
 		d.add(QueueFinding{Cause: api.CauseWorkerCrashLooping, Problem: true, Command: d.command("workers list")},
 			"In the last %v, workers lost %d claims, because leases expired or streams broke.%s Look for crashes, pauses and hung handlers.",
 			length(h), sum.Lost, cmp.Or(naming("The worker that lost most is", sum.Workers.Top()), naming("The latest was", d.lostBy)))
 	}
+}
+
+// newLosses matches the points of h that show another crash. An expired first attempt is counted
+// when it is claimed again, so those of one crash can span many points. They precede the other
+// messages (C9), so a run of them without another claim counts once.
+func newLosses(h history.Series) func(*history.Point) bool {
+	matches := map[*history.Point]bool{}
+	inRun := false
+	for i := range h.Points {
+		p := &h.Points[i]
+		others := p.Claimed > p.Reclaimed
+		matches[p] = p.Lost > p.Reclaimed || p.Reclaimed > 0 && !inRun
+		inRun = (inRun || p.Reclaimed > 0) && !others
+	}
+	return func(p *history.Point) bool { return matches[p] }
 }
 
 // explainReleases reports messages that workers keep giving back. Handlers may postpone messages on

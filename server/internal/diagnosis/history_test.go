@@ -49,7 +49,7 @@ func TestM8HistorySumsTheReplicas(t *testing.T) {
 			require.NoError(t, err)
 			got := h.Total()
 			require.Equal(t, history.Point{
-				Enqueued: 7, Claimed: 8, Completed: 1, Failed: 2, Lost: 4, Dead: 1, Released: 1, Backlog: 5, Peak: 5, CountedAt: got.CountedAt, LastLost: got.LastLost,
+				Enqueued: 7, Claimed: 8, Completed: 1, Failed: 2, Lost: 1, Reclaimed: 1, Dead: 1, Released: 1, Backlog: 5, Peak: 5, CountedAt: got.CountedAt, LastLost: got.LastLost,
 				WaitSeconds: got.WaitSeconds, MaxWait: got.MaxWait,
 				Errors: history.Tally{{Text: "timeout", Count: 2}}, Workers: history.Tally{{Text: "crashes", Count: 1}},
 			}, got)

@@ -151,10 +151,17 @@ func (r *Recorder) Claimed(queue string, ms []storage.Claimed, now time.Time) {
 	p := history.Point{Claimed: int64(len(ms))}
 	for i := range ms {
 		m := &ms[i]
-		wait := max(0, now.Sub(m.Message.ReadyTime))
-		q.series.waitTime.Observe(wait.Seconds())
-		p.WaitSeconds += wait.Seconds()
-		p.MaxWait = max(p.MaxWait, wait)
+		if m.Reclaimed && m.Message.Attempt == 2 {
+			// The message kept its place (C9), so Requeued has not counted it. The time since it
+			// became ready includes its first attempt, and is not a wait.
+			p.Lost++
+			p.Reclaimed++
+		} else {
+			wait := max(0, now.Sub(m.Message.ReadyTime))
+			q.series.waitTime.Observe(wait.Seconds())
+			p.WaitSeconds += wait.Seconds()
+			p.MaxWait = max(p.MaxWait, wait)
+		}
 		if m.Reclaimed {
 			q.leaseExpired(m.Message.Ref, m.PreviousWorkerID, "redelivered")
 		} else if m.Message.Attempt > 1 {

@@ -348,7 +348,7 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 }
 
 // lockReady locks and returns up to limit claimable messages from the index ranges in k.from. If it
-// finds messages with expired leases, it moves them to the back of the queue and scans again (C9).
+// finds messages that need requeueing, it moves them to the back of the queue and scans again (C9).
 // Once core.MayRequeue returns false, lockReady returns those messages without moving them.
 func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, err error) {
 	v := k.c.s.engine.Values

@@ -30,9 +30,10 @@ CASE WHEN m.limit_base IS NULL THEN m.max_attempts
         ELSE m.limit_base + {{$setting}} END
 
 -- part: needs_requeue
--- True if the lease of message m has expired and no claim has moved m behind the waiting messages
--- yet (C9). The including statement must exclude messages with a live lease.
-(m.state = {{state.processing}} AND m.ready_time < m.lease_end)
+-- True if the lease of message m has expired on a later attempt than the first, and no claim has
+-- moved m behind the waiting messages yet (C9). The including statement must exclude messages with
+-- a live lease.
+(m.state = {{state.processing}} AND m.attempt > 1 AND m.ready_time < m.lease_end)
 
 -- part: next_delayed queue
 -- The earliest future ready time of the queue's delayed messages, or NULL.
@@ -374,7 +375,7 @@ SELECT l.queue_id, NULL, NULL, NULL, NULL, NULL, NULL, l.* FROM leased l
 {{template "claim_ready" "ids"}}
 
 -- name: claim_requeue
--- Requeues messages of queue :queue_id whose lease has expired: they become ready now, behind the
+-- Requeues messages of queue :queue_id that match needs_requeue: they become ready now, behind the
 -- messages that are already waiting (C9). Returns their positions. It searches the first :limit
 -- claimable messages in the given segments of the ready set (see "claimable").
 --

@@ -26,6 +26,8 @@ type Point struct {
 	// Failed counts the attempts that a worker retried or dead-lettered, and Lost those whose lease
 	// expired. Dead counts new dead letters, whatever their reason.
 	Failed, Lost, Dead int64
+	// Reclaimed counts the claims that followed an expired first attempt. Lost includes them.
+	Reclaimed int64
 	// Released counts the claims that a worker gave back without an attempt.
 	Released int64
 	// LastLost is the position of a message that is among the latest to have lost its lease.
@@ -79,6 +81,7 @@ func (p Point) plus(q Point, at int64) Point {
 	p.Completed += q.Completed
 	p.Failed += q.Failed
 	p.Lost += q.Lost
+	p.Reclaimed += q.Reclaimed
 	p.Dead += q.Dead
 	p.Adjusted += q.Adjusted
 	p.Released += q.Released

@@ -24,10 +24,10 @@ CASE WHEN m.limit_base IS NULL THEN m.max_attempts
         ELSE m.limit_base + {{$setting}} END
 
 -- part: needs_requeue
--- True if the lease of message m has expired and no claim has moved m behind the waiting messages
--- yet (C9). The expression does not read the clock, so the statement that includes it must exclude
--- messages with an active lease.
-(m.state = {{state.processing}} AND m.ready_time < m.lease_end)
+-- True if the lease of message m has expired on a later attempt than the first, and no claim has
+-- moved m behind the waiting messages yet (C9). The including statement must exclude messages with
+-- a live lease.
+(m.state = {{state.processing}} AND m.attempt > 1 AND m.ready_time < m.lease_end)
 
 -- part: claimable_from_cursor access
 -- The FROM and WHERE clauses that select the claimable messages m from the scan cursor to the end of
