@@ -122,8 +122,7 @@ func (p serverPair) run(t *testing.T) {
 		defer cancel()
 		_ = s.Ready(ctx)
 		// The store must discard all stale connections at once to meet this deadline. It is too
-		// short for them to time out one by one, or for MariaDB's wait_timeout of 60 s to close
-		// them.
+		// short for them to time out one by one.
 		ctx, cancel = context.WithTimeout(t.Context(), 50*time.Second)
 		defer cancel()
 		poll(t, "a write succeeds", func() bool {

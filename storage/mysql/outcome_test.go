@@ -13,6 +13,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
@@ -328,4 +329,23 @@ func TestLockTimeoutReturnsErrLocked(t *testing.T) {
 	m := storage.NewMessage{QueueID: q.ID, IdempotencyKey: "key"}
 	_, err := d.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{m}})
 	require.ErrorIs(t, err, storage.ErrLocked)
+}
+
+// The database ends the transaction of a replica that has gone silent, which frees its locks (W9).
+func TestW9SilentSessionLosesItsLocks(t *testing.T) {
+	need.Slow(t, "waits for the session's timeout")
+	d := newDatabase(t, false)
+	s, _ := openProxied(t, d)
+	queue(t, s, "silent")
+	pool, err := mysql.Pool(d.url)
+	require.NoError(t, err)
+	defer func() { _ = pool.Close() }()
+	silent, err := pool.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = silent.Rollback() }()
+	const lock = "SELECT 1 FROM queue FOR UPDATE"
+	_, err = silent.ExecContext(t.Context(), lock)
+	require.NoError(t, err)
+	_, err = pool.ExecContext(t.Context(), "SET innodb_lock_wait_timeout = 15; "+lock)
+	require.NoError(t, err)
 }

@@ -31,7 +31,7 @@ const sessionSettings = `SET NAMES utf8mb4, autocommit = 1, completion_type = 'N
  time_zone = '+00:00', sql_mode = 'STRICT_ALL_TABLES,STRICT_TRANS_TABLES,NO_ZERO_IN_DATE,NO_ZERO_DATE,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION',
  auto_increment_increment = 1, auto_increment_offset = 1, unique_checks = 1, foreign_key_checks = 1,
  default_storage_engine = InnoDB, sql_safe_updates = 0, sql_select_limit = 18446744073709551615, sql_big_selects = 1,
- innodb_lock_wait_timeout = 2, lock_wait_timeout = 2, wait_timeout = 60
+ innodb_lock_wait_timeout = 2, lock_wait_timeout = 2, wait_timeout = 10
  /*!50708 , max_execution_time = 0 */
  /*M!100300 , max_statement_time = 0, idle_transaction_timeout = 10 */`
 
@@ -42,7 +42,7 @@ const isolation = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ 
 const (
 	// maxIdle is how long the pool keeps an idle connection. It is well below wait_timeout, so that
 	// the pool closes the connection before the server does.
-	maxIdle = 30 * time.Second
+	maxIdle = 5 * time.Second
 	// connectTimeout limits one connection attempt, including login and session setup.
 	connectTimeout = 5 * time.Second
 	// commitGrace is how long a commit may continue after its context ends. Interrupting it would
