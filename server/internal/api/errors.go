@@ -151,10 +151,21 @@ func InvalidField(reason Reason, field, format string, args ...any) *Error {
 	return violationError([]Violation{{field, fmt.Sprintf(format, args...), reason}})
 }
 
+// maxViolationBytes limits the text of one error's violations. gRPC sends them in a header, in
+// base64, and some clients accept only 8 KiB of headers.
+const maxViolationBytes = 3 << 10
+
+// violationError lists the first violation, and as many others as fit.
 func violationError(vs []Violation) *Error {
+	size := 0
 	for i := range vs {
 		vs[i].Field = redact.Text(vs[i].Field)
 		vs[i].Description = redact.Text(vs[i].Description)
+		size += len(vs[i].Field) + len(vs[i].Description)
+		if i > 0 && size > maxViolationBytes {
+			vs = vs[:i]
+			break
+		}
 	}
 	return &Error{Reason: vs[0].Reason, Message: vs[0].Field + ": " + vs[0].Description, Field: vs[0].Field, Violations: vs}
 }
