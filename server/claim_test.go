@@ -201,3 +201,10 @@ func TestD11ResponsesIncludeServerTime(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, done.GetAlreadySettled(), "S5")
 }
+
+func TestDeliveryNamesItsTask(t *testing.T) {
+	h := serve(t)
+	_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", Attributes: map[string]string{"queuebox-task": "resize"}})
+	require.NoError(t, err)
+	require.Equal(t, "resize", h.claim().GetMessage().GetTask())
+}

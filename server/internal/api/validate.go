@@ -426,7 +426,8 @@ const (
 func ContentBytes(m *storage.NewMessage) int {
 	return len(m.Queue) + len(m.Payload) + len(m.ContentType) + len(m.IdempotencyKey) + len(m.OrderingKey) +
 		len(m.GroupKey) + len(m.Batch.Key) + len(m.Batch.Queue) + len(m.AfterBatch) +
-		MapBytes(m.Attributes, EntryBytes) + MapBytes(m.Metadata, EntryBytes)
+		MapBytes(m.Attributes, EntryBytes) + MapBytes(m.Metadata, EntryBytes) +
+		len(m.Attributes[storage.TaskAttribute]) // a delivery repeats the task in a field
 }
 
 // MapBytes returns the size of m's keys and values, plus perEntry bytes for each entry.

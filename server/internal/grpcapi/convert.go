@@ -163,6 +163,7 @@ func (p *messageParts) fill(queue, id string, m *storage.Message) *queueboxv1.Me
 	w.Payload = m.Payload
 	w.ContentType = m.ContentType
 	w.Attributes = m.Attributes
+	w.Task = m.Task()
 	w.Metadata = m.Metadata
 	w.OrderingKey = m.OrderingKey
 	w.Priority = m.Priority
@@ -208,7 +209,6 @@ func toOptionalID(ref storage.Ref) string {
 func toMessage(queue string, m *storage.Message) *queueboxv1.Message {
 	w := new(messageParts).fill(queue, wireid.Message(m.Ref), m)
 	w.Status = queueboxv1.MessageStatus(m.Status)
-	w.Task = m.Task()
 	w.ErrorGroup = m.ErrorGroupID()
 	w.PayloadPreview = m.Preview
 	w.MaxAttemptsInherited = m.InheritsLimit
