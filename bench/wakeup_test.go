@@ -32,32 +32,37 @@ func BenchmarkWakeUp(b *testing.B) {
 
 func wakeUp(b *testing.B, worker, caller *e2e.Client) {
 	b.Helper()
-	stream, err := worker.Work(b.Context())
+	stream, err := worker.Heartbeat(b.Context())
 	require.NoError(b, err)
-	require.NoError(b, stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: queueName, WorkerId: "w"}}))
 	latencies := map[string][]time.Duration{}
-	receive := func(name string, start time.Time) *queueboxv1.WorkResponse {
-		frame, err := stream.Recv()
-		require.NoError(b, err)
-		latencies[name] = append(latencies[name], time.Since(start))
-		return frame
-	}
 	for b.Loop() {
-		require.NoError(b, stream.Send(&queueboxv1.WorkRequest{Credit: 1}))
+		response := make(chan *queueboxv1.ClaimResponse, 1)
+		go func() {
+			out, _ := worker.Claim(b.Context(), &queueboxv1.ClaimRequest{Queue: queueName, WorkerId: "w", WaitMs: 20_000})
+			response <- out
+		}()
 		time.Sleep(5 * time.Millisecond) // let the server find the queue empty
 		start := time.Now()
 		// MaxAttempts is 1, so revoking the claim dead-letters the message and leaves the queue
 		// empty.
 		out, err := caller.Enqueue(b.Context(), &queueboxv1.EnqueueRequest{Queue: queueName, Payload: payload, MaxAttempts: 1})
 		require.NoError(b, err)
-		delivered := receive("delivery", start).GetDeliveries()
+		delivered := (<-response).GetMessages()
+		latencies["delivery"] = append(latencies["delivery"], time.Since(start))
 		require.Len(b, delivered, 1)
 		claimed := delivered[0].GetMessage().GetClaimTime()
+		renewals := []*queueboxv1.RenewItem{{MessageId: out.GetMessageId(), ClaimToken: delivered[0].GetClaimToken()}}
+		require.NoError(b, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: queueName, Renewals: renewals}))
+		_, err = stream.Recv()
+		require.NoError(b, err)
 
 		start = time.Now()
 		_, err = caller.Admin.RevokeClaim(b.Context(), &queueboxv1.RevokeClaimRequest{Queue: queueName, MessageId: out.GetMessageId(), ClaimTime: claimed})
 		require.NoError(b, err)
-		require.Len(b, receive("signal", start).GetRevocations(), 1)
+		signal, err := stream.Recv()
+		require.NoError(b, err)
+		latencies["signal"] = append(latencies["signal"], time.Since(start))
+		require.Len(b, signal.GetRevocations(), 1)
 	}
 	b.ReportMetric(0, "ns/op")
 	for name, all := range latencies {

@@ -294,11 +294,11 @@ func (h *roleHarness) invoke(t *testing.T, role string, rpc protoreflect.MethodD
 func requestJSON(d protoreflect.MessageDescriptor, to target) string {
 	values := map[protoreflect.Name]string{
 		"queue": `"` + to.queue + `"`, "message_id": `"` + to.claim.MessageID + `"`, "claim_token": `"` + to.claim.Token + `"`,
-		"sequence": "1", "credit": "1", "wait_ms": "1", "force": "true", "all": "true", "paused": "true", "reset_settings": `"max_attempts"`,
+		"sequence": "1", "wait_ms": "1", "force": "true", "all": "true", "paused": "true", "reset_settings": `"max_attempts"`,
 		"name": `"s"`, "cron": `"@yearly"`, "batch_key": `"b"`,
 		"claim_time": `"` + api.FormatTime(to.claimTime) + `"`,
 	}
-	nested := []protoreflect.Name{"queue", "requests", "items", "renewals", "complete", "start", "schedule"}
+	nested := []protoreflect.Name{"queue", "requests", "items", "renewals", "complete", "schedule"}
 	var fields []string
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)

@@ -127,13 +127,15 @@ func TestClientIsExemptFromConnectionLimitsAndAge(t *testing.T) {
 		clients := []*queuebox.Client{h.inProcess(), h.inProcess()}
 		ctx, stop := context.WithCancel(t.Context())
 		worked := runWorker(ctx, clients[0], func() {})
+		_, err := queueboxv1.NewWorkerServiceClient(clients[0].Conn()).Heartbeat(ctx)
+		require.NoError(t, err)
 		for _, client := range clients {
 			_, err := queuebox.NewQueue[string, string](client, "q").Call(h.ctx(), "hello")
 			require.NoError(t, err)
 			require.Zero(t, h.value(`queuebox_connections_closed_total{cause="max_client_connections"}`))
 			time.Sleep(2 * time.Minute)
 		}
-		require.NotContains(t, h.log.String(), "grpc.method=Work", "the stream must still be open")
+		require.Equal(t, 1, h.value("queuebox_heartbeat_streams"), "the stream must still be open")
 		stop()
 		require.NoError(t, <-worked)
 	}, func(c *Config) {

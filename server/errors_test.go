@@ -1,12 +1,14 @@
 package server
 
 import (
+	"encoding/base64"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
@@ -133,10 +135,10 @@ func TestTransportErrors(t *testing.T) {
 		err := h.conn.Invoke(h.ctx(), "/queuebox.v1.ProducerService/Enqueue", raw, &queueboxv1.EnqueueResponse{}, grpc.ForceCodec(rawCodec{}))
 		require.Equal(t, []string{"100"}, requireReason(t, err, codes.Unimplemented, "UNIMPLEMENTED").fields)
 
-		stream, err := h.Work(h.ctx(), grpc.ForceCodec(rawCodec{}))
+		stream, err := h.Heartbeat(h.ctx(), grpc.ForceCodec(rawCodec{}))
 		require.NoError(t, err)
 		require.NoError(t, stream.SendMsg(raw[3:]))
-		requireReason(t, stream.RecvMsg(&queueboxv1.WorkResponse{}), codes.Unimplemented, "UNIMPLEMENTED")
+		requireReason(t, stream.RecvMsg(&queueboxv1.HeartbeatResponse{}), codes.Unimplemented, "UNIMPLEMENTED")
 	})
 	t.Run("malformed stream request", func(t *testing.T) {
 		stream, err := h.Heartbeat(h.ctx(), grpc.ForceCodec(rawCodec{}))
@@ -178,10 +180,19 @@ func TestReasonTrailer(t *testing.T) {
 	require.Error(t, h.dial().Invoke(h.ctx(), "/queuebox.v1.AdminService/Unknown", &emptypb.Empty{}, &emptypb.Empty{}, grpc.Trailer(&trailer)))
 	require.Equal(t, []string{"UNIMPLEMENTED"}, trailer.Get("queuebox-reason"))
 
-	stream, err := h.Work(h.ctx())
+	stream, err := h.Heartbeat(h.ctx())
 	require.NoError(t, err)
-	require.NoError(t, stream.Send(&queueboxv1.WorkRequest{}))
+	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{}))
 	_, err = stream.Recv()
 	require.Error(t, err)
 	require.Equal(t, []string{"INVALID_ARGUMENT"}, stream.Trailer().Get("queuebox-reason"))
+}
+
+func TestErrorDetailsFitInTheHeadersOfEveryClient(t *testing.T) {
+	h := serve(t)
+	h.enqueue("q", "x")
+	_, err := h.UpdateQueue(h.ctx(), &queueboxv1.UpdateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q"}, ResetSettings: make([]string, 30)})
+	require.Greater(t, len(requireReason(t, err, codes.InvalidArgument, "INVALID_ARGUMENT").fields), 1)
+	st := status.Convert(err)
+	require.Less(t, base64.StdEncoding.EncodedLen(proto.Size(st.Proto()))+len(st.Message()), 7<<10)
 }

@@ -32,7 +32,7 @@ func TestT1HeartbeatRespondsOncePerRequest(t *testing.T) {
 	lost := &queueboxv1.RenewItem{MessageId: m.GetMessage().GetMessageId(), ClaimToken: wireid.Token(storage.Token{1})}
 	malformed := &queueboxv1.RenewItem{MessageId: "?", ClaimToken: m.GetClaimToken()}
 	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{
-		Sequence: 2, Queue: "q", WorkerId: "w", Renewals: []*queueboxv1.RenewItem{malformed, renewItem(m), lost},
+		Sequence: 2, Queue: "q", Renewals: []*queueboxv1.RenewItem{malformed, renewItem(m), lost},
 	}))
 	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 3, Queue: "none", Renewals: []*queueboxv1.RenewItem{renewItem(m)}}))
 	out, err = stream.Recv()
@@ -54,18 +54,29 @@ func TestT1HeartbeatRespondsOncePerRequest(t *testing.T) {
 	require.ErrorIs(t, err, io.EOF, "a half-close ends the stream with OK")
 }
 
+func TestT1HeartbeatOpensBeforeItsFirstRequest(t *testing.T) {
+	h := serve(t)
+	stream, err := h.Heartbeat(h.ctx())
+	require.NoError(t, err)
+	header, err := stream.Header()
+	require.NoError(t, err)
+	require.NotNil(t, header, "the stream ended without headers")
+	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1}))
+	_, err = stream.Recv()
+	require.NoError(t, err)
+}
+
 func TestHeartbeatBadRequestEndsTheStream(t *testing.T) {
 	h := serve(t)
 	for name, tc := range map[string]struct {
 		req   *queueboxv1.HeartbeatRequest
 		field string
 	}{
-		"queue missing":   {&queueboxv1.HeartbeatRequest{Sequence: 1, Renewals: []*queueboxv1.RenewItem{{}}}, "queue"},
-		"sequence 0":      {&queueboxv1.HeartbeatRequest{Queue: "q"}, "sequence"},
-		"sequence -1":     {&queueboxv1.HeartbeatRequest{Sequence: -1}, "sequence"},
-		"NUL in a worker": {&queueboxv1.HeartbeatRequest{Sequence: 1, WorkerId: "\x00"}, "worker_id"},
-		"1001 renewals":   {&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: make1001(&queueboxv1.RenewItem{})}, "renewals"},
-		"NUL in a queue":  {&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "\x00"}, "queue"},
+		"queue missing":  {&queueboxv1.HeartbeatRequest{Sequence: 1, Renewals: []*queueboxv1.RenewItem{{}}}, "queue"},
+		"sequence 0":     {&queueboxv1.HeartbeatRequest{Queue: "q"}, "sequence"},
+		"sequence -1":    {&queueboxv1.HeartbeatRequest{Sequence: -1}, "sequence"},
+		"1001 renewals":  {&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: make1001(&queueboxv1.RenewItem{})}, "renewals"},
+		"NUL in a queue": {&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "\x00"}, "queue"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			stream, err := h.Heartbeat(h.ctx())
@@ -100,13 +111,13 @@ func TestT2BreakingTheStreamChangesNoLease(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
-	before := h.dump()
 	ctx, cancel := context.WithCancel(t.Context())
 	stream, err := queueboxv1.NewWorkerServiceClient(h.dial()).Heartbeat(ctx)
 	require.NoError(t, err)
-	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q"}))
+	require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []*queueboxv1.RenewItem{renewItem(m)}}))
 	_, err = stream.Recv()
 	require.NoError(t, err)
+	before := h.dump()
 	cancel()
 	_, err = stream.Recv()
 	require.Error(t, err)

@@ -179,7 +179,7 @@ func TestA13BadHTTPRequestsChangeNothing(t *testing.T) {
 		{queueboxv1.WorkerService_BatchSettle_FullMethodName, `{"items": [` + many(101, `{"complete": {"followUps": [`+many(1000, `{}`)+`]}}`) + `]}`, nil, 400, `items in total`},
 		{queueboxv1.ProducerService_Cancel_FullMethodName, `{"messageId": "a", "idempotencyKey": "b"}`, nil, 400, `idempotency_key: conflicts`},
 		{queueboxv1.AdminService_UpdateQueue_FullMethodName, `{"queue": {"owners": {"a": "b"}}}`, nil, 400, `queue.owners: .*SettingOwner`},
-		{queueboxv1.WorkerService_Work_FullMethodName, `{}`, nil, 501, `UNIMPLEMENTED Work is a streaming RPC`},
+		{queueboxv1.WorkerService_Heartbeat_FullMethodName, `{}`, nil, 501, `UNIMPLEMENTED Heartbeat is a streaming RPC`},
 		{"/v1/queues/q", "", nil, 404, `unknown path`},
 		{"/v1/queues/q/stats", "", nil, 405, `use GET`},
 		{"/v1/queues//messages", "", nil, 400, `queue: `},

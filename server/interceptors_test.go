@@ -125,5 +125,5 @@ func TestUnknownMethodsAreNotCounted(t *testing.T) {
 	require.NotContains(t, scrape, "nobody.Knows")
 	require.NotContains(t, scrape, `grpc_method="Nothing"`)
 	require.Contains(t, scrape, `grpc_server_started_total{grpc_method="Heartbeat",grpc_service="queuebox.v1.WorkerService",grpc_type="bidi_stream"} 0`)
-	require.Contains(t, scrape, `grpc_server_started_total{grpc_method="Work",grpc_service="queuebox.v1.WorkerService",grpc_type="bidi_stream"} 0`)
+	require.Contains(t, scrape, `grpc_server_started_total{grpc_method="Heartbeat",grpc_service="queuebox.v1.WorkerService",grpc_type="bidi_stream"} 0`)
 }

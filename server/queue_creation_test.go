@@ -78,11 +78,9 @@ func TestS10CompletionWithoutClaimCreatesNoQueue(t *testing.T) {
 			} else {
 				requireReason(t, err, codes.FailedPrecondition, tc.reason)
 			}
-			streamed := h.work(h.ctx(), 0).Ask(&queueboxv1.WorkRequest{Sequence: 1, Settlements: []*queueboxv1.SettleItem{item}})
-			for _, r := range append(h.settle(item), streamed.GetSettleResults()[0]) {
-				require.Equal(t, tc.reason == "", r.GetAlreadySettled())
-				require.Equal(t, tc.cause, r.GetError().GetMetadata()["cause"])
-			}
+			r := h.settle(item)[0]
+			require.Equal(t, tc.reason == "", r.GetAlreadySettled())
+			require.Equal(t, tc.cause, r.GetError().GetMetadata()["cause"])
 			require.Equal(t, before, h.dump())
 		})
 	}

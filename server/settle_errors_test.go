@@ -54,17 +54,15 @@ func TestS19UnhandledMessageShowsItsError(t *testing.T) {
 	require.Equal(t, "unhandled", got.GetMessage().GetReasonCode())
 }
 
-func TestWorkStreamCarriesSettlementErrors(t *testing.T) {
+func TestBatchCarriesSettlementErrors(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(2)
-	w := h.work(h.ctx(), 2)
-	ms := w.Take(2)
+	ms := []*queueboxv1.ClaimedMessage{h.claim(), h.claim()}
 	dropped := completeItem(ms[0])
 	dropped.GetComplete().ResultError = "too large"
-	release := &queueboxv1.ReleaseRequest{MessageId: ms[1].GetMessage().GetMessageId(), ClaimToken: ms[1].GetClaimToken(), UnhandledError: "no handler"}
+	release := &queueboxv1.ReleaseRequest{Queue: "q", MessageId: ms[1].GetMessage().GetMessageId(), ClaimToken: ms[1].GetClaimToken(), UnhandledError: "no handler"}
 	unhandled := &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: release}}
-	w.Ask(&queueboxv1.WorkRequest{Sequence: 1, Settlements: []*queueboxv1.SettleItem{dropped, unhandled}})
-	w.Leave()
+	h.settle(dropped, unhandled)
 	for i, text := range []string{"too large", "no handler (unhandled since "} {
 		got, err := h.GetMessage(h.ctx(), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: ms[i].GetMessage().GetMessageId()})
 		require.NoError(t, err)

@@ -30,7 +30,7 @@ func (h *harness) openHeartbeat() *heartbeatClient {
 func (p *heartbeatClient) send(queue string, items ...*queueboxv1.RenewItem) {
 	p.t.Helper()
 	p.seq++
-	require.NoError(p.t, p.stream.Send(&queueboxv1.HeartbeatRequest{Sequence: p.seq, Queue: queue, WorkerId: "w", Renewals: items}))
+	require.NoError(p.t, p.stream.Send(&queueboxv1.HeartbeatRequest{Sequence: p.seq, Queue: queue, Renewals: items}))
 }
 
 func (p *heartbeatClient) recv() *queueboxv1.HeartbeatResponse {

@@ -6,12 +6,11 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// One client sends 1 MB requests on many streams and reads no responses. It can use at most half of
+// One client sends full requests on many streams and reads no responses. It can use at most half of
 // the memory limit, and other clients are still served.
 func TestT4UnreadStreamsShareMemoryLimit(t *testing.T) {
 	const limit, streams = 16 << 20, 20
@@ -20,32 +19,14 @@ func TestT4UnreadStreamsShareMemoryLimit(t *testing.T) {
 	m := h.claim()
 	// The items fail validation, so the database is not involved.
 	bad := &queueboxv1.ClaimedMessage{Message: m.GetMessage(), ClaimToken: "x"}
-	large := &queueboxv1.WorkRequest{}
-	for range 1000 {
-		item := completeItem(bad)
-		item.GetComplete().Result = make([]byte, 1000)
-		large.Settlements = append(large.Settlements, item)
-	}
-	require.Greater(t, proto.Size(large), 1_000_000)
 
 	ctx, cancel := context.WithCancel(t.Context())
 	hostile := queueboxv1.NewWorkerServiceClient(h.dial())
 	var senders sync.WaitGroup
 	defer senders.Wait()
 	defer cancel()
-	for i := range streams {
+	for range streams {
 		senders.Go(func() {
-			if i%2 == 0 {
-				s, err := hostile.Work(ctx)
-				if err != nil {
-					return
-				}
-				_ = s.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "q"}})
-				req := proto.CloneOf(large)
-				for req.Sequence = 1; s.Send(req) == nil; req.Sequence++ {
-				}
-				return
-			}
 			s, err := hostile.Heartbeat(ctx)
 			if err != nil {
 				return
@@ -70,8 +51,7 @@ func TestT4UnreadStreamsShareMemoryLimit(t *testing.T) {
 		used := int64(h.value("queuebox_stream_bytes"))
 		peak = max(peak, used)
 	}
-	w := h.work(h.ctx(), 0)
-	w.Ask(&queueboxv1.WorkRequest{Sequence: 1, Renewals: []*queueboxv1.RenewItem{renewItem(m)}})
+	h.releaseOnClose(h.ctx(), m)
 	require.LessOrEqual(t, peak, int64(limit/2)+256<<10, "concurrent requests stay within the connection's share")
 	cancel()
 	h.eventually("all memory is released", func() bool {

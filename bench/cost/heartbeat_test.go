@@ -33,7 +33,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 				sequence++
 				for i, stream := range open {
 					require.NoError(b, stream.Send(&queueboxv1.HeartbeatRequest{
-						Sequence: sequence, Queue: queueName, WorkerId: "w", Renewals: renewals[i*per : (i+1)*per],
+						Sequence: sequence, Queue: queueName, Renewals: renewals[i*per : (i+1)*per],
 					}))
 				}
 				for _, stream := range open {

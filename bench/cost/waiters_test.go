@@ -21,8 +21,8 @@ const (
 	maxRSS  = 250_000_000
 )
 
-// The server's resident memory must stay below 250 MB while it serves 1,000 Heartbeat streams,
-// 1,000 idle Work streams and 9,000 waiting Claim requests.
+// The server's resident memory must stay below 250 MB while it serves 1,000 Heartbeat streams
+// and 10,000 waiting Claim requests.
 func TestMemoryOfWaitersAndStreams_NoRace(t *testing.T) {
 	need.NoRace(t, "measures memory use")
 	need.Slow(t, "opens 11,000 concurrent calls")
@@ -36,27 +36,18 @@ func TestMemoryOfWaitersAndStreams_NoRace(t *testing.T) {
 	for i := range streams {
 		stream, err := queueboxv1.NewWorkerServiceClient(conns[i%len(conns)]).Heartbeat(t.Context())
 		require.NoError(t, err)
-		require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: queueName, WorkerId: "w", Renewals: held[i : i+1]}))
+		require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: queueName, Renewals: held[i : i+1]}))
 		resp, err := stream.Recv()
 		require.NoError(t, err)
 		require.Nil(t, resp.GetResults()[0].GetError())
 	}
 	open := p.usage(t, true)
-	for i := range streams {
-		stream, err := queueboxv1.NewWorkerServiceClient(conns[i%len(conns)]).Work(t.Context())
-		require.NoError(t, err)
-		require.NoError(t, stream.Send(&queueboxv1.WorkRequest{
-			Start: &queueboxv1.WorkStart{Queue: "empty", WorkerId: "w"}, Credit: 100,
-		}))
-	}
-	require.Eventually(t, func() bool { return p.waiters(t) == streams }, 15*time.Second, 50*time.Millisecond)
-	work := p.usage(t, true)
 
 	var wg sync.WaitGroup
 	ctx, leave := context.WithCancel(t.Context())
 	defer wg.Wait()
 	defer leave()
-	for i := range waiting - streams {
+	for i := range waiting {
 		wg.Go(func() {
 			_, err := queueboxv1.NewWorkerServiceClient(conns[i%len(conns)]).Claim(ctx, &queueboxv1.ClaimRequest{
 				Queue: "empty", WorkerId: "w", WaitMs: 20_000,
@@ -69,8 +60,8 @@ func TestMemoryOfWaitersAndStreams_NoRace(t *testing.T) {
 	require.Eventually(t, func() bool { return p.waiters(t) == waiting }, 15*time.Second, 50*time.Millisecond)
 	full := p.usage(t, false)
 	p.heap(t, t.Name())
-	t.Logf("RSS: idle %d MiB; with %d Heartbeat streams %d MiB; adding Work streams %d MiB; with %d waiting claims %d MiB (heap %d MiB, stacks %d MiB)",
-		idle.RSS>>20, streams, open.RSS>>20, work.RSS>>20, waiting, full.RSS>>20, full.Heap>>20, full.Stacks>>20)
+	t.Logf("RSS: idle %d MiB; with %d Heartbeat streams %d MiB; with %d waiting claims %d MiB (heap %d MiB, stacks %d MiB)",
+		idle.RSS>>20, streams, open.RSS>>20, waiting, full.RSS>>20, full.Heap>>20, full.Stacks>>20)
 	require.Positive(t, full.RSS, "resident memory could not be read")
 	require.Less(t, full.RSS, int64(maxRSS))
 }

@@ -347,7 +347,7 @@ func TestK7_ShutdownReleasesAClaimInTransit(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		f.put(1)
-		runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}), func(context.Context, *Handle) error { return nil })
+		runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q"}), func(context.Context, *Handle) error { return nil })
 		require.Len(t, f.seen("release"), 1)
 	})
 }
@@ -358,7 +358,7 @@ func TestWorker_CloseDuringBackoffIsAnError(t *testing.T) {
 			return nil, failure(t, codes.Internal, ReasonInternal, nil)
 		}
 		time.AfterFunc(time.Millisecond, func() { _ = c.Close() })
-		err := runRaw(t.Context(), NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}), func(context.Context, *Handle) error { return nil })
+		err := runRaw(t.Context(), NewWorker(c, WorkerConfig{Queue: "q"}), func(context.Context, *Handle) error { return nil })
 		require.ErrorIs(t, err, ErrClosed)
 	})
 }
@@ -379,7 +379,7 @@ func TestK7_WorkerOutlivesAMissingProxyRoute(t *testing.T) {
 			return true, nil
 		}
 		f.put(1)
-		runFor(t, time.Minute, NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}), func(context.Context, *Handle) error { return nil })
+		runFor(t, time.Minute, NewWorker(c, WorkerConfig{Queue: "q"}), func(context.Context, *Handle) error { return nil })
 		require.Len(t, f.seen("complete"), 2)
 	})
 }

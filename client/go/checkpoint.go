@@ -99,7 +99,6 @@ func (h *Handle) save(ctx context.Context, op string, req *queueboxv1.RenewReque
 	r := h.renewer
 	r.mu.Lock()
 	pause := leaseBackoff(h.lease)
-	timeout := attemptTimeout(h.lease)
 	r.mu.Unlock()
 	var rejected rejections
 	for {
@@ -112,7 +111,7 @@ func (h *Handle) save(ctx context.Context, op string, req *queueboxv1.RenewReque
 		if err := r.client.checkActive(ctx); err != nil {
 			return err
 		}
-		limited, cancel := context.WithTimeout(ctx, timeout)
+		limited, cancel := context.WithTimeout(ctx, leaseCallTimeout)
 		resp, err := r.client.worker.Renew(limited, req)
 		cancel()
 		if err == nil {
@@ -145,7 +144,7 @@ func (h *Handle) saved(req *queueboxv1.RenewRequest, resp *queueboxv1.RenewRespo
 	if h.state == held && resp.GetCancelRequested() {
 		h.requestCancel()
 	}
-	if r.session.Load() != nil {
+	if r.heartbeat.releaseOnClose {
 		// ReleaseOnClose ends only the leases that were last renewed on the stream (T3).
 		h.renewAt = now()
 		r.signal()

@@ -68,7 +68,7 @@ func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 	return c.claim(ctx, o, nil)
 }
 
-// claim implements Claim. The worker argument is nil unless the call comes from a polling Worker.
+// claim implements Claim. The worker argument is nil unless the call comes from a Worker.
 func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Handle, error) {
 	req := &queueboxv1.ClaimRequest{
 		Queue:       o.Queue,
@@ -79,6 +79,10 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 	}
 	if req.GetWorkerId() == "" {
 		req.WorkerId = c.workerID
+	}
+	renewer := c.renewer(o.Queue)
+	if worker != nil {
+		renewer = worker.renewer
 	}
 	begin := now()
 	pause := retryBackoff{base: 25 * time.Millisecond, limit: time.Second}
@@ -95,7 +99,7 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 		}
 		received := now()
 		if len(resp.GetMessages()) > 0 {
-			handles, err := c.renewer(o.Queue).newHandles(ctx, o.Lease, resp.GetMessages(), asked, received)
+			handles, err := renewer.newHandles(ctx, o.Lease, resp.GetMessages(), asked, received)
 			if worker == nil { // a worker confirms each claim just before its handler starts
 				handles = confirmed(ctx, handles)
 			}

@@ -6,8 +6,10 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -55,6 +57,7 @@ type Client struct {
 	runningMu sync.Mutex
 	running   map[runningKey]chan struct{}
 
+	heartbeat    *heartbeat
 	settler      *settler
 	keysDisabled bool
 	txRecorder   TxRecorder // nil except in tests
@@ -125,6 +128,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		claimSettings:   make(map[string]*QueueSettings),
 		unhandledWarned: make(map[string]time.Time),
 	}
+	c.heartbeat = &heartbeat{client: c, renewers: c.allRenewers}
 	c.settler = newSettler(c)
 	c.start(c.logConnectivity)
 	return c, nil
@@ -177,10 +181,16 @@ func (c *Client) renewer(queue string) *renewer {
 	defer c.mu.Unlock()
 	r := c.renewers[queue]
 	if r == nil {
-		r = newRenewer(c, queue)
+		r = newRenewer(c.heartbeat, queue)
 		c.renewers[queue] = r
 	}
 	return r
+}
+
+func (c *Client) allRenewers() []*renewer {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Values(c.renewers))
 }
 
 // newUUID returns a random UUID, version 4.

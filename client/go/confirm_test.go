@@ -25,7 +25,7 @@ func TestALateDeliveryStartsOnlyAfterARenewal(t *testing.T) {
 		"unreachable": {err: status.Error(codes.Unavailable, "down")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+			withFake(t, func(t *testing.T, f *fake, c *Client) {
 				f.setLease(4 * time.Second)
 				f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 					return tc.resp, tc.err
@@ -51,7 +51,7 @@ func TestALateDeliveryStartsOnlyAfterARenewal(t *testing.T) {
 }
 
 func TestTheDefaultLeaseNeedsNoRenewalBeforeAHandler(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
 		for range 30 {
 			time.Sleep(19 * time.Second)

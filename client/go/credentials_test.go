@@ -48,17 +48,10 @@ func TestDial_RejectsUnusableCredentials(t *testing.T) {
 }
 
 func TestA3_WorkerRetriesARejectedCredentialForALimitedTime(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var valid atomic.Bool
 		rejection := failure(t, codes.Unauthenticated, ReasonUnauthenticated, nil)
 		// An accepted call ends after 10 seconds, as if its token had expired.
-		f.onWork = func(_ int, stream workServer) (bool, error) {
-			if valid.Load() {
-				_ = stream.Send(&queueboxv1.WorkResponse{Sequence: 1})
-				time.Sleep(10 * time.Second)
-			}
-			return true, rejection
-		}
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if valid.Load() {
 				time.Sleep(10 * time.Second)

@@ -45,8 +45,8 @@
 //
 // # RPCs
 //
-// By default a Worker receives a queue's messages over one streaming RPC, called the Work stream;
-// see [Delivery]. The client batches lease renewals per queue. It sends a settlement immediately if
+// Workers and handles claim with long polls. The client renews leases in batches on one Heartbeat
+// stream, or with BatchRenew where a stream cannot pass. It sends a settlement immediately if
 // no other is in flight, and otherwise adds the settlement to the next BatchSettle RPC. A
 // settlement whose context has outgoing gRPC metadata is never batched.
 //

@@ -122,7 +122,7 @@ const (
 //
 // The client itself sets two of the causes. CauseLocalDeadline means that no renewal succeeded
 // before the lease expired. CauseSignal means that the server reported the loss on the worker's
-// streaming Work RPC. Such a report does not say why the claim was lost.
+// Heartbeat stream. Such a report does not say why the claim was lost.
 const (
 	CauseLeaseExpired    = "LEASE_EXPIRED"
 	CauseAttemptTimedOut = "ATTEMPT_TIMED_OUT"
@@ -286,12 +286,6 @@ func reasonOf(r queueboxv1.ErrorReason) Reason {
 		return ""
 	}
 	return Reason(name)
-}
-
-// signalledLoss returns the error to use when the server reports on a Work stream that a claim is
-// lost (T6).
-func signalledLoss() *Error {
-	return lossOf("work", CauseSignal, "the server reported the loss on the Work stream")
 }
 
 // localLoss returns the error for a claim whose lease has expired by the client's clock.

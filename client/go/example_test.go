@@ -262,15 +262,6 @@ func ExampleWorker_Run_gracefulShutdown() {
 	}
 }
 
-// Polling works through proxies that do not support gRPC streams.
-func ExampleDelivery() {
-	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll})
-	greetings.Handle(worker, greet)
-	if err := worker.Run(ctx); err != nil {
-		log.Fatal(err)
-	}
-}
-
 // This example completes a message, stores a result and enqueues a follow-up, all in one
 // transaction.
 func ExampleHandle_Complete() {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 
@@ -50,8 +51,8 @@ type fake struct {
 	lease  time.Duration
 	serial int
 	conns  []net.Conn
-	// streams holds a channel of outgoing frames for each Work stream.
-	streams []chan *queueboxv1.WorkResponse
+	// streams holds a channel of outgoing frames for each Heartbeat stream.
+	streams []chan *queueboxv1.HeartbeatResponse
 	// Settlements for deniedQueue fail with PERMISSION_DENIED.
 	deniedQueue string
 	// settledTokens is the set of claim tokens whose settlement was committed. The claimed map
@@ -60,12 +61,12 @@ type fake struct {
 	settledTokens map[string]bool
 	claimed       map[string][]*queueboxv1.ClaimedMessage
 
-	// onWork, if set, serves a Work stream in place of the fake. If it returns handled == false,
+	// onHeartbeat, if set, serves a Heartbeat stream in place of the fake. If it returns handled == false,
 	// the fake serves the stream as usual.
-	onWork   func(n int, stream workServer) (handled bool, err error)
-	onClaim  func(ctx context.Context, n int, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error)
-	onRenew  func(ctx context.Context, n int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error)
-	onSettle func(ctx context.Context, n int, method string) (write bool, err error)
+	onHeartbeat func(n int, stream heartbeatServer) (handled bool, err error)
+	onClaim     func(ctx context.Context, n int, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error)
+	onRenew     func(ctx context.Context, n int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error)
+	onSettle    func(ctx context.Context, n int, method string) (write bool, err error)
 	// onBatch overrides the response to a whole BatchSettle.
 	onBatch   func(ctx context.Context, n int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error)
 	onDeclare func(ctx context.Context, n int) error
@@ -76,8 +77,9 @@ type fake struct {
 func withFake(t *testing.T, test func(t *testing.T, f *fake, c *Client), opts ...Option) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
+		pings := grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true})
 		f := &fake{
-			began: time.Now(), listener: bufconn.Listen(1 << 20), grpc: grpc.NewServer(),
+			began: time.Now(), listener: bufconn.Listen(1 << 20), grpc: grpc.NewServer(pings),
 			arrived: make(chan struct{}, 1), lease: 30 * time.Second, settledTokens: make(map[string]bool),
 			claimed: make(map[string][]*queueboxv1.ClaimedMessage),
 		}
@@ -392,23 +394,6 @@ func failure(t *testing.T, code codes.Code, reason Reason, metadata map[string]s
 	return st.Err()
 }
 
-// forEachDelivery runs a test once with DeliverStream and once with DeliverPoll.
-func forEachDelivery(t *testing.T, test func(t *testing.T, f *fake, c *Client)) {
-	t.Helper()
-	for mode, name := range map[Delivery]string{DeliverStream: "stream", DeliverPoll: "poll"} {
-		t.Run(name, func(t *testing.T) {
-			withFake(t, func(t *testing.T, f *fake, c *Client) {
-				deliveryModes.Store(c, mode)
-				defer deliveryModes.Delete(c)
-				test(t, f, c)
-			})
-		})
-	}
-}
-
-// deliveryModes maps a test's client to the Delivery that runWorker should use.
-var deliveryModes sync.Map
-
 // claimN claims exactly n messages or fails the test.
 func claimN(t *testing.T, c *Client, n int) []*Handle {
 	t.Helper()
@@ -416,4 +401,12 @@ func claimN(t *testing.T, c *Client, n int) []*Handle {
 	require.NoError(t, err)
 	require.Len(t, hs, n)
 	return hs
+}
+
+// requested returns how many messages each claim asked for.
+func (f *fake) requested() (n []int) {
+	for _, c := range f.seen("claim") {
+		n = append(n, int(c.req.(*queueboxv1.ClaimRequest).GetMaxMessages()))
+	}
+	return n
 }

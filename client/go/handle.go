@@ -56,7 +56,7 @@ type Handle struct {
 	cancelRequested chan struct{}
 	state           handleState
 	cancelPending   bool
-	// lease is the lease duration from which renewal intervals and RPC timeouts are computed.
+	// lease is the lease duration from which renewal intervals are computed.
 	lease time.Duration
 	// deadline is when the lease expires by the local clock. It counts from a time before the
 	// lease was granted, so that the client gives up the claim before the database does (K2).
@@ -64,6 +64,11 @@ type Handle struct {
 	// confirmBy is one lease after the message was received, or zero once confirm has succeeded.
 	// Until then, a deadline that has passed makes the claim uncertain but not lost.
 	confirmBy time.Time
+	// mustRenew makes confirm wait for the first renewal, without which ReleaseOnClose would not
+	// apply to the claim (T3).
+	mustRenew bool
+	// stream is the stream that took the latest renewal, or nil.
+	stream *heartbeatStream
 	// renewed, if not nil, is notified of each successful renewal.
 	renewed chan struct{}
 	// capped reports that renewals cannot extend the lease any further, because it already ends at
@@ -92,11 +97,12 @@ type Handle struct {
 func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wanted time.Duration, asked, received time.Time) *Handle {
 	remaining := time.Duration(m.GetLeaseRemainingMs()) * time.Millisecond
 	h := &Handle{
-		message:  newMessage(r.queue, m.GetMessage()),
-		token:    compat.New(m.GetClaimToken()),
-		renewer:  r,
-		lease:    max(remaining, wanted),
-		deadline: asked.Add(remaining),
+		message:   newMessage(r.queue, m.GetMessage()),
+		token:     compat.New(m.GetClaimToken()),
+		renewer:   r,
+		lease:     max(remaining, wanted),
+		deadline:  asked.Add(remaining),
+		mustRenew: r.heartbeat.releaseOnClose,
 	}
 	h.confirmBy = received.Add(h.lease)
 	h.messageCopy = compat.New(*h.message)
@@ -107,7 +113,11 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	// Schedule the first renewal from the remaining time, which can be much shorter than the lease
 	// duration. A retried Claim RPC may return the lease granted to the original request, without
 	// extending it (C14).
-	h.renewAt = received.Add(min(renewInterval(remaining), h.deadline.Sub(received)/2))
+	//
+	// The interval counts from the request, like the deadline, so after a long poll the renewal is due
+	// almost at once.
+	delay := max(asked.Add(renewInterval(remaining)).Sub(received), min(remaining/3, 100*time.Millisecond))
+	h.renewAt = received.Add(min(delay, subscribeDelay, h.deadline.Sub(received)/2))
 	h.retries = leaseBackoff(h.lease)
 	return h
 }
@@ -120,7 +130,8 @@ func (h *Handle) confirm(ctx context.Context) bool {
 		h.renewer.mu.Lock()
 		left := h.deadline.Sub(now())
 		// No renewal can extend a capped lease, so any remainder has to do.
-		if ok := h.state == held; !ok || left >= h.lease/5 || h.capped && left > 0 {
+		enough := left >= h.lease/5 || h.capped && left > 0
+		if ok := h.state == held; !ok || enough && !h.mustRenew {
 			h.confirmBy = time.Time{}
 			h.renewed = nil
 			h.renewer.mu.Unlock()
@@ -175,12 +186,6 @@ func leaseBackoff(lease time.Duration) retryBackoff {
 	}
 }
 
-// attemptTimeout returns the timeout for one renewal or settlement RPC: a quarter of the lease,
-// but at least 100 ms and at most 10 s. This normally leaves time to retry before the lease expires.
-func attemptTimeout(lease time.Duration) time.Duration {
-	return min(max(lease/4, 100*time.Millisecond), 10*time.Second)
-}
-
 // Message returns the claimed message. Modifying it does not affect the claim.
 func (h *Handle) Message() *Message { return h.messageCopy }
 
@@ -198,10 +203,6 @@ func (h *Handle) Context() context.Context { return h.ctx }
 // CancelRequested returns a channel that is closed when a producer or operator cancels the message.
 // The claim remains valid: Complete and DeadLetter work as usual, while Retry and Release mark the
 // message cancelled. A Worker also cancels the handler's context with [ErrCancelled].
-//
-// If the message arrived on a Work stream, the server reports the cancellation on that stream.
-// Otherwise the client learns of it from the response to the next lease renewal, within a third of
-// the lease duration.
 func (h *Handle) CancelRequested() <-chan struct{} {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()

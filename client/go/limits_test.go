@@ -42,7 +42,6 @@ func TestA10_ThrottledEnqueueIsRetriedWithoutAKey(t *testing.T) {
 
 func TestA10_ThrottledWorkerWaitsForTheRetryDelay(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		f.onWork = func(int, workServer) (bool, error) { return true, throttled() }
 		f.onClaim = func(_ context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if n < 2 {
 				return nil, throttled()
@@ -58,6 +57,6 @@ func TestA10_ThrottledWorkerWaitsForTheRetryDelay(t *testing.T) {
 		at := <-handled
 		_, err := w.end()
 		require.NoError(t, err)
-		require.Equal(t, 12*time.Second, at, "two retries of the stream, then two of Claim")
+		require.Equal(t, 6*time.Second, at, "two retries")
 	})
 }

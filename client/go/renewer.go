@@ -6,25 +6,31 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// maxRenewals is the maximum number of items per BatchRenew RPC.
-const maxRenewals = 1000
+const (
+	// maxRenewals is the maximum number of items per request.
+	maxRenewals = 1000
+	// leaseCallTimeout limits one renewal or settlement request. It does not depend on the lease,
+	// because abandoning a request to a slow database would discard its success. Keepalive pings detect
+	// a dead connection.
+	leaseCallTimeout = 10 * time.Second
+	// subscribeDelay is how soon a claim is renewed if no stream carries its signals (T6). A shorter
+	// job costs no renewal.
+	subscribeDelay = time.Second
+)
 
 // renewer renews the leases of messages claimed from one queue (K1). Its goroutine runs only while
 // there are leases to renew. Each RPC runs in a separate goroutine, so a slow response cannot delay
 // other renewals or the detection of an expired lease.
 type renewer struct {
-	client *Client
-	queue  string
-	wake   chan struct{}
-	// session is the Work stream on which to send renewals. It is nil unless the renewer belongs to
-	// a worker that has WorkerConfig.ReleaseOnClose set.
-	session atomic.Pointer[session]
+	client    *Client
+	queue     string
+	wake      chan struct{}
+	heartbeat *heartbeat
 
 	mu      sync.Mutex
 	handles map[*Handle]struct{} // handles whose leases are being renewed
@@ -34,8 +40,8 @@ type renewer struct {
 	nextWake time.Time
 }
 
-func newRenewer(c *Client, queue string) *renewer {
-	return &renewer{client: c, queue: queue, handles: make(map[*Handle]struct{}), wake: make(chan struct{}, 1)}
+func newRenewer(b *heartbeat, queue string) *renewer {
+	return &renewer{client: b.client, heartbeat: b, queue: queue, handles: make(map[*Handle]struct{}), wake: make(chan struct{}, 1)}
 }
 
 // add starts renewing handles. It returns false if the client is closed.
@@ -68,16 +74,42 @@ func (r *renewer) add(handles ...*Handle) bool {
 	return true
 }
 
-// moveTo sends later renewals on s, and renews every lease at once. Until a lease is renewed on s,
-// the server would not end it if the worker crashed (T3).
-func (r *renewer) moveTo(s *session) {
+// streamEnded schedules an early renewal of the leases that were renewed on s, which moves them to
+// the next stream.
+func (r *renewer) streamEnded(s *heartbeatStream) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.session.Store(s)
+	at := now()
+	if !r.heartbeat.releaseOnClose {
+		at = at.Add(subscribeDelay)
+	}
 	for h := range r.handles {
-		h.renewAt = now()
+		if h.stream == s {
+			h.renewAt = earlier(h.renewAt, at)
+		}
 	}
 	r.signal()
+}
+
+// revoke applies the server's signals (T6). It skips a handle that is being settled, whose response
+// gives the outcome.
+func (r *renewer) revoke(revocations []*queueboxv1.Revocation) {
+	byToken := make(map[string]*queueboxv1.Revocation, len(revocations))
+	for _, v := range revocations {
+		byToken[v.GetClaimToken()] = v
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for h := range r.handles {
+		switch v := byToken[*h.token]; {
+		case v == nil:
+		case v.GetClaimLost():
+			r.lose(h, lossOf("renew", CauseSignal, "the server reported the loss on the Heartbeat stream"))
+		default:
+			h.requestCancel()
+		}
+	}
+	r.stopIfIdle()
 }
 
 // signal wakes the renewal goroutine.
@@ -125,7 +157,7 @@ func (r *renewer) run() {
 
 // step returns the handles to renew now. If any handle is due for renewal, the result also includes
 // those that will be due within a sixth of their lease duration, so that they all share one
-// BatchRenew RPC. In addition, step marks claims with expired leases as lost and updates nextWake.
+// request. In addition, step marks claims with expired leases as lost and updates nextWake.
 func (r *renewer) step(at time.Time) []*Handle {
 	r.nextWake = at.Add(time.Hour)
 	anyDue := false
@@ -150,27 +182,26 @@ func (r *renewer) step(at time.Time) []*Handle {
 	return due
 }
 
-// renew sends one BatchRenew RPC and applies the results. It measures the new leases from the time
+// renew sends one request and applies the results. It measures the new leases from the time
 // the request was sent, so that they never expire later on the client than on the server (K2).
 func (r *renewer) renew(batch []*Handle) {
 	req := &queueboxv1.BatchRenewRequest{Queue: r.queue, Items: make([]*queueboxv1.RenewItem, len(batch))}
-	timeout := 10 * time.Second
+	patience := time.Second
 	r.mu.Lock()
 	for i, h := range batch {
 		// Omit lease_ms so that the renewal cannot fail with LEASE_OUT_OF_RANGE. The server then
 		// reuses the previous duration, capped at the queue's current maximum (C8).
 		req.Items[i] = &queueboxv1.RenewItem{MessageId: h.message.ID, ClaimToken: *h.token}
-		timeout = min(timeout, attemptTimeout(h.lease))
+		patience = min(patience, h.lease/10)
 	}
 	r.mu.Unlock()
 
 	sent := now()
-	stream := r.session.Load()
-	ctx, cancel := context.WithTimeout(r.client.lifetime, timeout)
-	resp, err := r.send(ctx, req)
+	ctx, cancel := context.WithTimeout(r.client.lifetime, leaseCallTimeout)
+	results, stream, err := r.heartbeat.renew(ctx, req, patience)
 	cancel()
-	if err == nil && len(resp.GetResults()) != len(batch) {
-		err = fmt.Errorf("server returned %d results for %d renewals", len(resp.GetResults()), len(batch))
+	if err == nil && len(results) != len(batch) {
+		err = fmt.Errorf("server returned %d results for %d renewals", len(results), len(batch))
 	}
 	if err != nil && r.client.lifetime.Err() == nil {
 		r.client.logger.Warn("renewal request failed; retrying", "queue", r.queue, "messages", len(batch), "error", fromRPC("renew", err))
@@ -187,42 +218,13 @@ func (r *renewer) renew(batch []*Handle) {
 			h.renewAt = now().Add(h.retries.next(0))
 			continue
 		}
-		r.applyResult(h, resp.GetResults()[i], sent)
-		if r.session.Load() != stream {
-			h.renewAt = now() // this renewal may have missed the new stream; see moveTo
+		r.applyResult(h, results[i], sent)
+		h.stream = stream
+		if stream != nil && stream.ended() || stream == nil && r.heartbeat.releaseOnClose {
+			h.renewAt = earlier(h.renewAt, now().Add(subscribeDelay))
 		}
 	}
 	r.signal()
-}
-
-// streamRenewal is a batch of lease renewals to send on a Work stream, and the channel that
-// receives their results.
-type streamRenewal struct {
-	items   []*queueboxv1.RenewItem
-	results chan []*queueboxv1.RenewResult
-	sent    time.Time
-}
-
-// send sends a renewal request, normally as a BatchRenew RPC. If WorkerConfig.ReleaseOnClose is set
-// and the worker's Work stream is open, send uses the stream instead. ReleaseOnClose requires this:
-// when a stream closes, the server ends only the leases that were granted or last renewed on that
-// stream (T3).
-func (r *renewer) send(ctx context.Context, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
-	if s := r.session.Load(); s != nil {
-		renewal := streamRenewal{items: req.GetItems(), results: make(chan []*queueboxv1.RenewResult, 1)}
-		select {
-		case s.renewals <- renewal:
-			select {
-			case results := <-renewal.results:
-				return &queueboxv1.BatchRenewResponse{Results: results}, nil
-			case <-s.closed:
-			case <-ctx.Done():
-			}
-		case <-s.closed:
-		case <-ctx.Done():
-		}
-	}
-	return r.client.worker.BatchRenew(ctx, req)
 }
 
 // applyResult updates h from its renewal result. The caller must hold r.mu.
@@ -244,6 +246,7 @@ func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent ti
 		if renewed.GetCancelRequested() {
 			h.requestCancel()
 		}
+		h.mustRenew = false
 		notify(h.renewed)
 		return
 	}
@@ -274,4 +277,12 @@ func earlier(a, b time.Time) time.Time {
 		return b
 	}
 	return a
+}
+
+// notify sends on c without blocking.
+func notify(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }

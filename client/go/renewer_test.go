@@ -40,8 +40,9 @@ func TestK1_RenewsEveryThirdOfLease(t *testing.T) {
 		require.NoError(t, h.Context().Err())
 
 		renewals := f.seen("renew")
-		last := f.seen("claim")[0].at
-		for _, r := range renewals {
+		last := renewals[0].at
+		require.Equal(t, time.Second, last, "the first renewal subscribes to signals")
+		for _, r := range renewals[1:] {
 			require.GreaterOrEqual(t, r.at-last, 9*time.Second)
 			require.LessOrEqual(t, r.at-last, 10*time.Second)
 			last = r.at
@@ -49,6 +50,32 @@ func TestK1_RenewsEveryThirdOfLease(t *testing.T) {
 		require.GreaterOrEqual(t, len(renewals), 29)
 		_, err := h.Complete(t.Context())
 		require.NoError(t, err)
+	})
+}
+
+// The server reports what is left after each slow write, and the client counts that from its request.
+func TestK2_SlowDatabaseCostsNoClaim(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		const write = 3 * time.Second
+		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
+			time.Sleep(write)
+			return nil, nil
+		}
+		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
+			time.Sleep(write)
+			return nil, nil
+		}
+		f.onSettle = func(context.Context, int, string) (bool, error) {
+			time.Sleep(write)
+			return true, nil
+		}
+		f.setLease(10*time.Second - write)
+		f.put(1)
+		h := claimN(t, c, 1)[0]
+		time.Sleep(20 * time.Second)
+		_, err := h.Complete(h.Context())
+		require.NoError(t, err)
+		require.Len(t, f.settlements(), 1)
 	})
 }
 
@@ -65,7 +92,7 @@ func TestR8_CappedLeaseTimesOutWithoutExtraRenewals(t *testing.T) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		require.InDelta(t, limit, endOf(h, f.began), float64(time.Millisecond))
-		require.Len(t, f.seen("renew"), 4, "one renewal every 9 to 10 s")
+		require.Len(t, f.seen("renew"), 5, "one renewal after 1 s, and then one every 9 to 10 s")
 		requireLost(t, context.Cause(h.Context()), CauseAttemptTimedOut)
 	})
 }
@@ -80,8 +107,8 @@ func TestK1_RenewalsAreBatchedPerQueue(t *testing.T) {
 		}
 		time.Sleep(2*time.Minute - 5*time.Second)
 		renewals := f.seen("renew")
-		require.LessOrEqual(t, len(renewals), 15, "expected about one request per renewal interval")
-		for _, r := range renewals[3:] {
+		require.LessOrEqual(t, len(renewals), 5+15, "expected each claim's first renewal, and then about one request per renewal interval")
+		for _, r := range renewals[5:] {
 			require.Len(t, r.req.(*queueboxv1.BatchRenewRequest).GetItems(), 100)
 		}
 	})

@@ -36,8 +36,7 @@ type run struct {
 	routes   map[string]route
 	stuck    *stuck.Detector
 	settings *QueueSettings
-	// renewer renews the leases of the messages that arrive on the worker's Work stream.
-	renewer *renewer
+	renewer  *renewer
 	// slots is a semaphore that enforces WorkerConfig.Concurrency. A slot is occupied from the time
 	// the worker requests a message until the message has been handled and settled.
 	slots chan struct{}
@@ -72,16 +71,16 @@ func (r *run) warnUnknownQueue(ctx context.Context) {
 
 func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[string]route) *run {
 	config = config.withDefaults(w.client)
-	renewer := w.client.renewer(config.Queue)
+	leases := w.client.renewer(config.Queue)
 	if config.ReleaseOnClose {
-		// This worker sends its renewals on its stream, and the server ends the worker's leases
-		// when the stream closes. Give the worker its own renewer, so that the client's other
-		// claims are not renewed on that stream.
-		renewer = newRenewer(w.client, config.Queue)
+		// The worker needs its own stream, whose end must not affect the client's other claims.
+		b := &heartbeat{client: w.client, releaseOnClose: true}
+		leases = newRenewer(b, config.Queue)
+		b.renewers = func() []*renewer { return []*renewer{leases} }
 	}
 	logger := w.logger.With("queue", config.Queue)
 	return &run{
-		renewer:        renewer,
+		renewer:        leases,
 		client:         w.client,
 		config:         config,
 		logger:         logger,
@@ -104,14 +103,15 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 	defer r.cancelSettleCtx(ErrStopped)
 	r.handlerCtx, r.cancelHandlerCtx = context.WithCancelCause(detached)
 	defer r.cancelHandlerCtx(ErrStopped)
+	if r.config.ReleaseOnClose {
+		defer r.renewer.heartbeat.close()
+	}
 
 	var err error
-	var delivering sync.WaitGroup
-	r.tasks.Add(1) // keeps the count above zero, so deliver can add jobs during tasks.Wait
-	compat.Go(&delivering, func() {
-		defer r.tasks.Done()
+	var polling sync.WaitGroup
+	compat.Go(&polling, func() {
 		if err = r.declare(ctx); err == nil {
-			err = r.deliver(ctx)
+			err = r.poll(ctx)
 		}
 		if err != nil {
 			err = fmt.Errorf("queue %q: %w", r.config.Queue, err)
@@ -119,15 +119,9 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 		stopWorker(err)
 	})
 	<-ctx.Done()
-	at := now() // count the time spent closing the stream toward StopTimeout
-	// With ReleaseOnClose, deliver keeps the stream open until the handlers finish. Do not wait for
-	// deliver in that case, because r.stop must run to interrupt slow handlers.
-	if !r.config.ReleaseOnClose {
-		delivering.Wait()
-	}
-	stopErr := r.stop(at)
-	delivering.Wait()
-	return errors.Join(err, stopErr)
+	at := now() // the end of the last claim counts toward StopTimeout
+	polling.Wait()
+	return errors.Join(err, r.stop(at))
 }
 
 // runningKey identifies a message in Client.running.

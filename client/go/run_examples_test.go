@@ -71,6 +71,4 @@ func TestExamplesWithServer(t *testing.T) {
 	var cancel context.CancelFunc
 	ctx, cancel = context.WithCancel(t.Context()) //nolint:fatcontext // the examples read this variable
 	serve(ExampleQueue_Handle, cancel)
-	ctx, cancel = context.WithCancel(t.Context())
-	serve(ExampleDelivery, cancel)
 }

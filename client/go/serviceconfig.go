@@ -63,9 +63,8 @@ func connectParams() grpc.ConnectParams {
 	}
 }
 
-// keepaliveParams configures the pings that detect a dead connection. gRPC pings only after 30 s
-// without data from the server. A Claim RPC waits at most 20 s for messages, so a healthy
-// connection that is polling is never pinged.
+// keepaliveParams detects a silent host within 15 s. A default lease always has about 20 s left, so
+// it can still be renewed through another replica.
 func keepaliveParams() keepalive.ClientParameters {
-	return keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}
+	return keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}
 }

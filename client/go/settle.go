@@ -175,7 +175,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 	}
 	st := &settlement{
 		op: op, item: item, queue: h.message.Queue, token: *h.token, bytes: proto.Size(item),
-		followUps: len(item.GetComplete().GetFollowUps()), timeout: attemptTimeout(lease), deadline: deadline,
+		followUps: len(item.GetComplete().GetFollowUps()), deadline: deadline,
 	}
 	pause := leaseBackoff(lease)
 	maybeWritten := false

@@ -3,7 +3,6 @@ package queuebox
 import (
 	"context"
 	"fmt"
-	"math/bits"
 	"slices"
 	"sync"
 	"time"
@@ -39,7 +38,6 @@ type settlement struct {
 	token     string
 	bytes     int
 	followUps int
-	timeout   time.Duration
 	// deadline is when the lease expires by the local clock. The client sends the request only
 	// before that time.
 	deadline time.Time
@@ -64,32 +62,14 @@ type settleResult struct {
 // settler batches a client's settlements without waiting for a batch to fill. It sends the first
 // settlement immediately. Settlements that arrive during that RPC form the next BatchSettle.
 //
-// Settlements wait in separate queues, called lanes. Each lane holds settlements with similar RPC
-// timeouts, because a batch must use the shortest timeout among its items. Completions that also
-// enqueue follow-up messages are slower, so they have their own lanes.
+// Completions that also enqueue follow-up messages are slower, so they wait in a lane of their own.
 type settler struct {
-	client *Client
-	lanes  [8][2]settleLane
+	client               *Client
+	plain, withFollowUps settleLane
 }
 
 func newSettler(c *Client) *settler {
-	s := &settler{client: c}
-	for i := range s.lanes {
-		for j := range s.lanes[i] {
-			s.lanes[i][j].client = c
-		}
-	}
-	return s
-}
-
-// lane returns the queue in which st waits to be batched. Settlements are grouped by RPC timeout,
-// with boundaries at 100 ms, 200 ms, 400 ms and so on. Those with follow-ups have separate queues.
-func (s *settler) lane(st *settlement) *settleLane {
-	i := min(bits.Len64(uint64(st.timeout/(100*time.Millisecond))), len(s.lanes)-1)
-	if st.followUps > 0 {
-		return &s.lanes[i][1]
-	}
-	return &s.lanes[i][0]
+	return &settler{client: c, plain: settleLane{client: c}, withFollowUps: settleLane{client: c}}
 }
 
 // try sends a settlement, in a batch if possible, and returns the result. Retrying is left to the
@@ -100,7 +80,10 @@ func (s *settler) try(ctx context.Context, st *settlement) settleResult {
 		// to other callers' settlements.
 		return s.client.settleUnary(ctx, st)
 	}
-	return s.lane(st).try(ctx, st)
+	if st.followUps > 0 {
+		return s.withFollowUps.try(ctx, st)
+	}
+	return s.plain.try(ctx, st)
 }
 
 // settleLane is a queue of settlements that can share an RPC.

@@ -150,14 +150,14 @@ func TestS11_RejectedItemDoesNotFailBatch(t *testing.T) {
 func TestS5_FailedBatchIsRetriedPerHandle(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
-			if time.Since(f.began) < 4*time.Second {
+			if time.Since(f.began) < 14*time.Second {
 				time.Sleep(100 * time.Millisecond)
 				return true, errDown // commit, but lose the response
 			}
 			return true, nil
 		}
 		f.onBatch = func(ctx context.Context, _ int, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
-			if time.Since(f.began) < 4*time.Second {
+			if time.Since(f.began) < 14*time.Second {
 				for _, item := range req.GetItems() {
 					f.settleItem(ctx, item)
 				}
@@ -165,7 +165,7 @@ func TestS5_FailedBatchIsRetriedPerHandle(t *testing.T) {
 			}
 			return nil, nil
 		}
-		f.setLease(3 * time.Second) // the client treats this lease as expired after 2.7 s, before the server recovers at 4 s
+		f.setLease(3 * time.Second) // this lease and its last request end before the server recovers
 		f.put(2)
 		short := claimN(t, c, 2)
 		f.setLease(30 * time.Second)

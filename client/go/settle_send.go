@@ -12,7 +12,7 @@ import (
 
 // settleUnary sends st without batching, as a Complete, Retry, DeadLetter or Release RPC.
 func (c *Client) settleUnary(ctx context.Context, st *settlement) settleResult {
-	ctx, cancel := context.WithTimeout(ctx, st.timeout)
+	ctx, cancel := context.WithTimeout(ctx, leaseCallTimeout)
 	defer cancel()
 	var (
 		settled Settled
@@ -62,12 +62,10 @@ func (c *Client) settleBatch(batch []*settlement) {
 		return
 	}
 	req := &queueboxv1.BatchSettleRequest{Items: make([]*queueboxv1.SettleItem, len(batch))}
-	timeout := batch[0].timeout
 	for i, st := range batch {
 		req.Items[i] = st.item
-		timeout = min(timeout, st.timeout)
 	}
-	ctx, cancel := context.WithTimeout(c.lifetime, timeout)
+	ctx, cancel := context.WithTimeout(c.lifetime, leaseCallTimeout)
 	resp, err := c.worker.BatchSettle(ctx, req)
 	cancel()
 	if err == nil {

@@ -20,7 +20,7 @@ import (
 func TestK4_RenewalStopsBeforeTheSettlementIsSent(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, n int, _ string) (bool, error) {
-			if n < 3 {
+			if n < 2 {
 				<-ctx.Done() // hang past the next renewal time
 				return false, ctx.Err()
 			}
@@ -34,7 +34,7 @@ func TestK4_RenewalStopsBeforeTheSettlementIsSent(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(time.Minute)
 		require.Len(t, f.seen("renew"), before)
-		require.Len(t, f.seen("complete"), 4)
+		require.Len(t, f.seen("complete"), 3)
 	})
 }
 
@@ -125,6 +125,7 @@ func TestS5_LostResponseIsRetriedWithSameToken(t *testing.T) {
 					}
 					return true, nil
 				}
+				f.setLease(time.Minute)
 				f.put(1)
 				h := claimN(t, c, 1)[0]
 				settled, err := h.Complete(t.Context())

@@ -177,8 +177,8 @@ func TestK16AWorkerIsStuckWhileAllItsHandlersIgnoreTheirCancellation(t *testing.
 
 func TestK16APermanentErrorFailsTheWorker(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		f.onWork = func(int, workServer) (bool, error) {
-			return true, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
+		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
+			return nil, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
 		}
 		var failures []error
 		w := NewWorker(c, WorkerConfig{OnFailure: func(err error) { failures = append(failures, err) }})

@@ -14,21 +14,6 @@ const (
 	NoTimeout time.Duration = math.MaxInt64
 )
 
-// Delivery selects how a worker receives messages.
-type Delivery int
-
-const (
-	// DeliverStream receives messages, cancellation requests and reports of lost claims over one
-	// Work stream, which is reopened as needed. If the server or a proxy does not support streams,
-	// the worker falls back to polling and periodically tries to open a stream again. If the
-	// connection breaks while a message is in transit, the message is redelivered after its lease
-	// expires. The lost delivery counts toward the message's attempt limit.
-	DeliverStream Delivery = iota
-	// DeliverPoll long-polls with unary Claim RPCs. If a response is lost, the client retries and
-	// receives the same messages, so a broken connection does not use up a delivery attempt.
-	DeliverPoll
-)
-
 // WorkerConfig configures a [Worker]. The zero value is ready to use.
 type WorkerConfig struct {
 	// Queue names the queue of RunRowLock and RunAdvisoryLock in packages pgxtx and sqltx. A
@@ -52,16 +37,13 @@ type WorkerConfig struct {
 	// WorkerID identifies the worker and should be unique. It is at most 255 bytes and defaults to
 	// the client's worker ID.
 	WorkerID string
-	// Delivery selects streaming or polling. It defaults to DeliverStream.
-	Delivery Delivery
-	// MaxBytes limits the total payload size per Claim RPC. Zero uses the server's limit. Any other
-	// value implies DeliverPoll.
+	// MaxBytes limits the total payload size per Claim RPC. Zero uses the server's limit.
 	MaxBytes int64
 	// ReleaseOnClose makes the server end the worker's leases as soon as its stream breaks, so that
 	// the messages of a crashed worker are redelivered at once. The interrupted deliveries still
 	// count toward the attempt limit. A network failure breaks the stream too, so a running worker
-	// can lose its claims. ReleaseOnClose requires DeliverStream, and has no effect while the
-	// worker has fallen back to polling.
+	// can lose its claims. Each claim is renewed on the Heartbeat stream before its handler starts. If
+	// the stream is unavailable, leases expire normally.
 	ReleaseOnClose bool
 	// Logger receives a startup line, handler errors and settlement failures. It defaults to the
 	// client's logger.
@@ -80,12 +62,7 @@ func (c WorkerConfig) withDefaults(client *Client) WorkerConfig {
 	return c
 }
 
-func (c WorkerConfig) polls() bool { return c.Delivery == DeliverPoll || c.MaxBytes != 0 }
-
 func (c WorkerConfig) check() *violation {
-	if c.ReleaseOnClose && c.polls() {
-		return invalid("release_on_close", "requires a stream; do not set DeliverPoll or MaxBytes")
-	}
 	return cmp.Or(
 		checkQueue(c.Queue),
 		checkName("worker_id", c.WorkerID),

@@ -11,13 +11,15 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
+// minHealthyAge is how long a failed claim must have waited to count as accepted by the server.
+const minHealthyAge = 5 * time.Second
+
 // poll repeatedly claims one message for each free concurrency slot and starts the handlers. It
-// returns when ctx is done or a permanent error occurs. If the until argument is not zero, poll
-// also returns after that time, once the claim request in progress has ended.
-func (r *run) poll(ctx context.Context, until time.Time) error {
+// returns when ctx is done or a permanent error occurs.
+func (r *run) poll(ctx context.Context) error {
 	pause := retryBackoff{base: 100 * time.Millisecond, limit: 5 * time.Second}
 	var rejected rejections
-	for until.IsZero() || now().Before(until) {
+	for {
 		free := r.acquireSlots(ctx)
 		if free == 0 {
 			return nil
@@ -61,7 +63,6 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 	}
-	return nil
 }
 
 // recoverClaim repeats a Claim RPC that the worker's shutdown interrupted. If the server had
@@ -69,7 +70,7 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 // release them instead of letting their leases expire. If the server returns no messages,
 // recoverClaim returns the error of ctx.
 func (r *run) recoverClaim(ctx context.Context, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
-	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.closeTimeout())
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(r.config.StopTimeout/20, leaseCallTimeout))
 	defer cancel()
 	req.WaitMs = 0
 	if resp, _ := r.client.worker.Claim(limited, req, grpc.WaitForReady(false)); len(resp.GetMessages()) > 0 {
@@ -100,8 +101,8 @@ func (r *run) acquireSlots(ctx context.Context) int {
 	return maxClaim
 }
 
-// isPermanent reports whether an error from a Claim RPC or a Work stream is permanent, meaning that
-// the worker should stop instead of retrying.
+// isPermanent reports whether an error from a Claim RPC is permanent, meaning that the worker
+// should stop instead of retrying.
 func isPermanent(err error) bool {
 	var e *Error
 	if !errors.As(err, &e) {

@@ -31,9 +31,6 @@ type running struct {
 func runWorker(t *testing.T, c *Client, config WorkerConfig, handler Handler) *running {
 	t.Helper()
 	config.Queue = "q"
-	if mode, ok := deliveryModes.Load(c); ok {
-		config.Delivery = mode.(Delivery)
-	}
 	ctx, cancel := context.WithCancel(t.Context())
 	r := &running{stop: cancel, ended: make(chan error, 1)}
 	w := NewWorker(c, config)
@@ -50,7 +47,7 @@ func (r *running) end() (time.Duration, error) {
 }
 
 func TestK7_ClaimsUpToConcurrency(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(50)
 		var now, peak atomic.Int32
 		w := runWorker(t, c, WorkerConfig{Concurrency: 5}, func(_ context.Context, h *Handle) error {
@@ -67,25 +64,11 @@ func TestK7_ClaimsUpToConcurrency(t *testing.T) {
 		completed := f.seen("complete")
 		require.Len(t, completed, 50)
 
-		// The number of messages requested but not yet settled must never exceed Concurrency.
-		at, requested := f.requested()
+		requested := f.requested()
 		require.Equal(t, 5, requested[0])
-		for i, n := range requested {
+		for _, n := range requested {
 			require.LessOrEqual(t, n, 5)
 			require.Positive(t, n)
-			settled := 0
-			for _, c := range completed {
-				if c.at <= at[i] {
-					settled++
-				}
-			}
-			if mode, _ := deliveryModes.Load(c); mode == DeliverStream {
-				sum := 0
-				for _, n := range requested[:i+1] {
-					sum += n
-				}
-				require.LessOrEqual(t, sum-settled, 5, "credit %d", i)
-			}
 		}
 		took, err := w.end()
 		require.NoError(t, err)
@@ -94,7 +77,7 @@ func TestK7_ClaimsUpToConcurrency(t *testing.T) {
 }
 
 func TestK7_ABusyWorkerClaimsNothing(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
 		release := make(chan struct{})
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(context.Context, *Handle) error {
@@ -102,7 +85,7 @@ func TestK7_ABusyWorkerClaimsNothing(t *testing.T) {
 			return nil
 		})
 		time.Sleep(10 * time.Minute)
-		_, requested := f.requested()
+		requested := f.requested()
 		require.Equal(t, []int{2}, requested)
 		close(release)
 		time.Sleep(time.Second)
@@ -183,7 +166,7 @@ func TestK7_HandlerResultSelectsSettlement(t *testing.T) {
 }
 
 func TestK7_RejectedDeadLetterBecomesRetry(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
 			if method == "dead-letter" {
 				return false, failure(t, codes.InvalidArgument, ReasonInvalidArgument, nil)
@@ -201,7 +184,7 @@ func TestK7_RejectedDeadLetterBecomesRetry(t *testing.T) {
 }
 
 func TestK7_UnsettledClaimIsAbandoned(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
 		}
@@ -215,7 +198,7 @@ func TestK7_UnsettledClaimIsAbandoned(t *testing.T) {
 }
 
 func TestK7_StopWaitsEightyPercentThenReleasesTheRest(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(4)
 		var interrupted atomic.Int64
 		w := runWorker(t, c, WorkerConfig{Concurrency: 4, StopTimeout: 10 * time.Second}, func(ctx context.Context, h *Handle) error {
@@ -239,13 +222,13 @@ func TestK7_StopWaitsEightyPercentThenReleasesTheRest(t *testing.T) {
 			}
 		})
 		time.Sleep(time.Minute)
-		_, before := f.requested()
+		before := f.requested()
 		f.put(1)
 		took, err := w.end()
 		require.NoError(t, err)
 		require.Equal(t, 8*time.Second, took)
 		require.Equal(t, time.Minute+8*time.Second, time.Duration(interrupted.Load()))
-		_, after := f.requested()
+		after := f.requested()
 		require.Equal(t, before, after, "no new claims")
 		require.Len(t, f.ready, 1)
 
@@ -261,7 +244,7 @@ func TestK7_StopWaitsEightyPercentThenReleasesTheRest(t *testing.T) {
 
 // A graceful shutdown logs one summary instead of a warning per handler. Panics are still logged.
 func TestK7_ShutdownLogsSummary(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(4)
 		var log bytes.Buffer
 		config := WorkerConfig{Concurrency: 4, StopTimeout: 10 * time.Second, Logger: slog.New(slog.NewTextHandler(&log, nil))}
@@ -294,7 +277,7 @@ func TestK7_ShutdownLogsSummary(t *testing.T) {
 }
 
 func TestK7_ShutdownRespectsStopTimeout(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
 		unblock := make(chan struct{})
 		w := runWorker(t, c, WorkerConfig{Concurrency: 3, StopTimeout: 10 * time.Second}, func(context.Context, *Handle) error {
@@ -313,7 +296,7 @@ func TestK7_ShutdownRespectsStopTimeout(t *testing.T) {
 		require.Len(t, f.settlements(), 3, "late handler results must be ignored")
 	})
 	t.Run("unresponsive server", func(t *testing.T) {
-		forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+		withFake(t, func(t *testing.T, f *fake, c *Client) {
 			f.onSettle = func(ctx context.Context, _ int, _ string) (bool, error) {
 				<-ctx.Done()
 				return false, ctx.Err()
@@ -340,7 +323,7 @@ func TestK7_ShutdownRespectsStopTimeout(t *testing.T) {
 }
 
 func TestK7_FailedReleaseAbandonsClaim(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
 		}
@@ -392,7 +375,7 @@ func TestK7_PermanentClaimErrorEndsRun(t *testing.T) {
 			}
 			return nil, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
 		}
-		w := runWorker(t, c, WorkerConfig{Delivery: DeliverPoll}, func(context.Context, *Handle) error { return nil })
+		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
 		err := <-w.ended
 		w.stop()
 		var e *Error
@@ -422,7 +405,7 @@ func TestK7_TransientErrorsAreRetried(t *testing.T) {
 			}
 		}
 		f.put(1)
-		w := runWorker(t, c, WorkerConfig{Delivery: DeliverPoll}, func(context.Context, *Handle) error { return nil })
+		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
 		time.Sleep(time.Minute)
 		healed.Store(true)
 		time.Sleep(10 * time.Second)
@@ -433,7 +416,7 @@ func TestK7_TransientErrorsAreRetried(t *testing.T) {
 }
 
 func TestK8_RedeliveryWaitsForPreviousHandler(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			resp := &queueboxv1.BatchRenewResponse{}
 			for _, i := range req.GetItems() {
@@ -466,8 +449,8 @@ func TestK8_RedeliveryWaitsForPreviousHandler(t *testing.T) {
 			mu.Unlock()
 			return nil
 		})
-		time.Sleep(10 * time.Second) // the first renewal reports the lost claim
-		f.putAgain("m1")             // redeliver to the same worker
+		time.Sleep(2 * time.Second) // the first renewal reports the lost claim
+		f.putAgain("m1")            // redeliver to the same worker
 		time.Sleep(20 * time.Second)
 		_, err := w.end()
 		require.NoError(t, err)
@@ -475,12 +458,12 @@ func TestK8_RedeliveryWaitsForPreviousHandler(t *testing.T) {
 		calls := f.settlements()
 		require.Len(t, calls, 1)
 		require.Equal(t, "t2", calls[0].req.(*queueboxv1.CompleteRequest).GetClaimToken())
-		require.GreaterOrEqual(t, calls[0].at, 14*time.Second)
+		require.GreaterOrEqual(t, calls[0].at, 6*time.Second)
 	})
 }
 
 func TestK8_RedeliveryIsReleasedIfPreviousHandlerHangs(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			resp := &queueboxv1.BatchRenewResponse{}
 			for _, i := range req.GetItems() {
@@ -528,7 +511,7 @@ func TestK8_RedeliveryIsReleasedIfPreviousHandlerHangs(t *testing.T) {
 }
 
 func TestK3_LostClaimCancelsHandler(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{lostItem(CauseSuperseded)}}, nil
 		}
@@ -547,7 +530,7 @@ func TestK3_LostClaimCancelsHandler(t *testing.T) {
 }
 
 func TestWorker_SurvivesAnOutage(t *testing.T) {
-	forEachDelivery(t, func(t *testing.T, f *fake, c *Client) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var handled atomic.Int32
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(context.Context, *Handle) error {
 			handled.Add(1)
@@ -582,7 +565,7 @@ func TestK7_PermanentErrorStopsEveryQueue(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
-		w := NewWorker(c, WorkerConfig{Delivery: DeliverPoll})
+		w := NewWorker(c, WorkerConfig{})
 		rawQueue(c).Handle(w, handler, WithConcurrency(3))
 		NewQueue[string, any](c, "denied").Handle(w, handler)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -611,5 +594,27 @@ func TestK13_RunRejectsInvalidConfiguration(t *testing.T) {
 			require.ErrorContains(t, requireError(t, w.Run(ctx), ErrInvalidArgument), text)
 		}
 		require.ErrorIs(t, runRaw(ctx, NewWorker(c, WorkerConfig{Queue: "q"}), nil), ErrInvalidArgument)
+	})
+}
+
+func TestK7_ShutdownDoesNotWaitForConnection(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.refuse.Store(true)
+		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
+		time.Sleep(time.Minute)
+		took, err := w.end()
+		require.NoError(t, err)
+		require.Less(t, took, time.Second, "only the last claim is repeated, without waiting")
+	})
+}
+
+func TestWorker_SendsMaxBytes(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(1)
+		w := runWorker(t, c, WorkerConfig{MaxBytes: 100}, func(context.Context, *Handle) error { return nil })
+		time.Sleep(time.Second)
+		require.EqualValues(t, 100, f.seen("claim")[0].req.(*queueboxv1.ClaimRequest).GetMaxBytes())
+		_, err := w.end()
+		require.NoError(t, err)
 	})
 }

@@ -14,8 +14,8 @@ const referenceIntro = `<!-- Generated from the proto files by "make generate". 
 # API
 
 This page describes the [protobuf package ` + "`queuebox.v1`" + `](../../proto/queuebox/v1). Call it over gRPC, which
-supports reflection, or over [HTTP/JSON](http.md). See also [Errors](errors.md), [Access control](access.md) and
-[Work stream](work-stream.md). For the Go APIs, run ` + "`go doc -all`" + ` in [client/go](../../client/go) or
+supports reflection, or over [HTTP/JSON](http.md). See also [Errors](errors.md) and
+[Access control](access.md). For the Go APIs, run ` + "`go doc -all`" + ` in [client/go](../../client/go) or
 [server](../../server). The [glossary](../concepts/glossary.md) defines the terms.
 `
 

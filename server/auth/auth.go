@@ -99,7 +99,7 @@ type Limits struct {
 	// Waiters is the maximum number of Claim and WaitMessage calls that wait at the same time. If it
 	// is zero in the server's defaults too, the principal may have as many as it leaves free for others.
 	Waiters int `json:"waiters,omitempty" yaml:"waiters,omitempty"`
-	// Streams is the maximum number of open Work and Heartbeat streams.
+	// Streams is the maximum number of open Heartbeat streams.
 	Streams int `json:"streams,omitempty" yaml:"streams,omitempty"`
 	// Queues is the maximum number of existing queues that the principal has created, on any
 	// replica. If it is zero in the server's defaults too, the principal may have as many as it

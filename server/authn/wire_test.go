@@ -31,7 +31,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/rawworker"
 	"github.com/queuebox/queuebox/test/testutil/testcert"
-	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
 func (f *files) serverConfig() server.Config {
@@ -118,11 +117,11 @@ func TestA2BadCredentialsChangeNothing(t *testing.T) {
 	} {
 		ctx := metadata.AppendToOutgoingContext(ctx, "authorization", tt.header)
 		_, enqueueErr := queueboxv1.NewProducerServiceClient(conn).Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "mail"})
-		stream, err := queueboxv1.NewWorkerServiceClient(conn).Work(ctx)
+		stream, err := queueboxv1.NewWorkerServiceClient(conn).Heartbeat(ctx)
 		require.NoError(t, err)
-		_ = stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "mail"}, Credit: 1})
-		_, workErr := stream.Recv()
-		for _, err := range []error{enqueueErr, workErr} {
+		_ = stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1})
+		_, streamErr := stream.Recv()
+		for _, err := range []error{enqueueErr, streamErr} {
 			require.Equal(t, codes.Unauthenticated, status.Code(err), name)
 			require.Equal(t, tt.cause, status.Convert(err).Details()[0].(*errdetails.ErrorInfo).GetMetadata()["cause"], name)
 			require.NotContains(t, err.Error(), tt.header[len(tt.header)-20:], name)
@@ -195,9 +194,15 @@ func TestA3WorkerSurvivesRevocation(t *testing.T) {
 			opsToken := f.token("ops", time.Time{})
 			ctx, dial := f.serve()
 			ops := dial(withToken(opsToken))
-			open := func(c *queuebox.Client) worktest.Stream {
-				s := worktest.Open(ctx, t, queueboxv1.NewWorkerServiceClient(c.Conn()), &queueboxv1.WorkStart{Queue: "mail"}, 0)
-				s.Ask(&queueboxv1.WorkRequest{Sequence: 1})
+			ping := func(s queueboxv1.WorkerService_HeartbeatClient) {
+				require.NoError(t, s.Send(&queueboxv1.HeartbeatRequest{Sequence: 1}))
+				_, err := s.Recv()
+				require.NoError(t, err)
+			}
+			open := func(c *queuebox.Client) queueboxv1.WorkerService_HeartbeatClient {
+				s, err := queueboxv1.NewWorkerServiceClient(c.Conn()).Heartbeat(ctx)
+				require.NoError(t, err)
+				ping(s)
 				return s
 			}
 			affected, unaffected := open(dial(credential)), open(ops)
@@ -233,7 +238,7 @@ func TestA3WorkerSurvivesRevocation(t *testing.T) {
 			_, err = affected.Recv()
 			require.Equal(t, codes.Unauthenticated, status.Code(err))
 			require.Error(t, listServices())
-			unaffected.Ask(&queueboxv1.WorkRequest{Sequence: 2})
+			ping(unaffected)
 			renew()
 			deliver(2)
 			stop()

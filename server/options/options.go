@@ -64,7 +64,7 @@ type Options struct {
 	// MaxWaiters limits the number of claim requests and WaitMessage calls in progress. WaitMessage
 	// calls may use at most half of it.
 	MaxWaiters int
-	// MaxStreamBytes limits the memory used by pending requests and deliveries of all streams.
+	// MaxStreamBytes limits the memory used by pending requests of all Heartbeat streams.
 	MaxStreamBytes int64
 	// Batching combines concurrent requests of the same kind into one storage call. This option is a
 	// preview, so any release may change it.

@@ -122,7 +122,7 @@ func TestS7_NoLossOrDuplicationAcrossDisconnects(t *testing.T) {
 	)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 4, Lease: time.Minute, Delivery: queuebox.DeliverPoll})
+	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 4, Lease: time.Minute})
 	go func() {
 		ended <- rawworker.Run(ctx, worker, "q", func(_ context.Context, h *queuebox.Handle) error {
 			mu.Lock()

@@ -46,7 +46,4 @@ func TestT3_ReleaseOnCloseKeepsTheStreamForRunningHandlers(t *testing.T) {
 	m := w.message(t, id)
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, m.GetState())
 	require.EqualValues(t, 1, m.GetAttempt())
-
-	config.Delivery = queuebox.DeliverPoll
-	require.ErrorIs(t, <-run(t, c, config, func(context.Context, *queuebox.Handle) error { return nil }).ended, queuebox.ErrInvalidArgument)
 }

@@ -25,30 +25,28 @@ func shortPolls(c *server.Config) { c.MaxWait = 10 * time.Millisecond }
 
 func TestWorkerWarnsAboutUnknownQueue(t *testing.T) {
 	t.Parallel()
-	for _, delivery := range []queuebox.Delivery{queuebox.DeliverStream, queuebox.DeliverPoll} {
-		w := newFixture(t, shortPolls)
-		c := w.dial(t, w.addr)
-		for _, exists := range []bool{false, true} {
-			lines := make(logChannel, 100)
-			worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Delivery: delivery, Logger: slog.New(slog.NewTextHandler(lines, nil))})
-			ctx, stop := context.WithTimeout(t.Context(), hangTimeout)
-			go func() {
-				defer close(lines)
-				_ = rawworker.Run(ctx, worker, "q", func(context.Context, *queuebox.Handle) error {
-					lines <- "handled"
-					return nil
-				})
-			}()
-			require.Contains(t, <-lines, `level=INFO msg="worker started" queue=q`)
-			if !exists {
-				require.Contains(t, <-lines, `level=WARN msg="queue does not exist`)
-			}
-			w.fill(t, c, 1)
-			require.Equal(t, "handled", <-lines)
-			stop()
-			for line := range lines {
-				require.NotContains(t, line, "queue does not exist")
-			}
+	w := newFixture(t, shortPolls)
+	c := w.dial(t, w.addr)
+	for _, exists := range []bool{false, true} {
+		lines := make(logChannel, 100)
+		worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Logger: slog.New(slog.NewTextHandler(lines, nil))})
+		ctx, stop := context.WithTimeout(t.Context(), hangTimeout)
+		go func() {
+			defer close(lines)
+			_ = rawworker.Run(ctx, worker, "q", func(context.Context, *queuebox.Handle) error {
+				lines <- "handled"
+				return nil
+			})
+		}()
+		require.Contains(t, <-lines, `level=INFO msg="worker started" queue=q`)
+		if !exists {
+			require.Contains(t, <-lines, `level=WARN msg="queue does not exist`)
+		}
+		w.fill(t, c, 1)
+		require.Equal(t, "handled", <-lines)
+		stop()
+		for line := range lines {
+			require.NotContains(t, line, "queue does not exist")
 		}
 	}
 }

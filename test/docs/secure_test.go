@@ -52,7 +52,7 @@ func TestSecureGuide(t *testing.T) {
 	await("reloaded credentials", 1)
 	run("admin")
 	run("rotate")
-	await("reopening the work stream", 1)
+	await("credential rejected; retrying", 1)
 	run("client")
 	await("received again", 2)
 

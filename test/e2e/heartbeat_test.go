@@ -44,7 +44,7 @@ func TestHeartbeat(t *testing.T) {
 			require.Empty(t, beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 1}).GetResults(), "an empty request is a ping")
 			held := claim(t, c, "q", 3, time.Minute)
 			require.Len(t, held, 3)
-			req := &queueboxv1.HeartbeatRequest{Sequence: 7, Queue: "q", WorkerId: "w"}
+			req := &queueboxv1.HeartbeatRequest{Sequence: 7, Queue: "q"}
 			for _, m := range held {
 				req.Renewals = append(req.Renewals, &queueboxv1.RenewItem{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 600_000})
 			}

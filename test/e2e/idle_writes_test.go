@@ -84,9 +84,7 @@ func requireIdle(t *testing.T, db *Database, statementsSQL string, position func
 		inspectMongoDB(t, db).copyQueue()
 	}
 	// A waiting worker must not cause writes either (C11, M5).
-	stream, err := c.Work(t.Context())
-	require.NoError(t, err)
-	require.NoError(t, stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "empty-101", WorkerId: "idle"}, Credit: 1}))
+	keepClaiming(t, c, &queueboxv1.ClaimRequest{Queue: "empty-101", WorkerId: "idle"})
 	statements := func() (n float64) {
 		if statementsSQL != "" {
 			n, err = strconv.ParseFloat(Rows(t, conn, statementsSQL)[0], 64)

@@ -130,15 +130,12 @@ principals:
 		}))
 
 		// Claim tokens and results.
-		stream, err := c.Work(ctx)
+		delivered, err := c.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q", WorkerId: "w", LeaseMs: 3_600_000, WaitMs: 20_000})
 		require.NoError(t, err)
-		require.NoError(t, stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "q", WorkerId: "w", LeaseMs: 3_600_000}, Credit: 1}))
-		var delivered *queueboxv1.WorkResponse
-		for len(delivered.GetDeliveries()) == 0 {
-			delivered, err = stream.Recv()
-			require.NoError(t, err)
-		}
-		id, token := delivered.GetDeliveries()[0].GetMessage().GetMessageId(), delivered.GetDeliveries()[0].GetClaimToken()
+		m := delivered.GetMessages()[0]
+		stream := openHeartbeat(ctx, t, c)
+		renewOnStream(t, stream, 1, m)
+		id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
 		secrets = append(secrets, token)
 		finish := func(ctx context.Context, id, token, result string) (any, error) {
 			return c.Complete(ctx, &queueboxv1.CompleteRequest{Queue: "q", MessageId: id, ClaimToken: token, Result: []byte(result)})

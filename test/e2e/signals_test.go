@@ -23,7 +23,7 @@ func renewals(ms ...*queueboxv1.ClaimedMessage) []*queueboxv1.RenewItem {
 // signals to that stream.
 func renewOnStream(t *testing.T, stream heartbeat, sequence int64, ms ...*queueboxv1.ClaimedMessage) {
 	t.Helper()
-	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: sequence, Queue: "q", WorkerId: "w", Renewals: renewals(ms...)})
+	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: sequence, Queue: "q", Renewals: renewals(ms...)})
 	for _, r := range out.GetResults() {
 		require.Nil(t, r.GetError())
 	}
@@ -96,7 +96,7 @@ func deliverSignals(t *testing.T, holder, operator *Client, n int32) {
 	// Wait for the server's next poll. Neither that poll nor the settlements above may cause a
 	// duplicate signal.
 	time.Sleep(1500 * time.Millisecond)
-	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 2, Queue: "q", WorkerId: "w", Renewals: renewals(held[0])})
+	out := beat(t, stream, &queueboxv1.HeartbeatRequest{Sequence: 2, Queue: "q", Renewals: renewals(held[0])})
 	RequireItem(t, out.GetResults()[0].GetError(), lost("REVOKED"))
 }
 

@@ -57,16 +57,16 @@ func (o standbyOutage) run(t *testing.T) {
 	t.Helper()
 	servers := []*Server{Start(t, Options{Storage: o.url, Args: []string{"--auto-migrate", "--queue-max-attempts=1"}}), Start(t, Options{Storage: o.url})}
 	first, second := servers[0].Client(t), servers[1].Client(t)
-	ids := map[string][]string{"unary": enqueueMany(t, first, "unary", 5), "stream": enqueueMany(t, first, "stream", 5)}
+	ids := map[string][]string{"with-id": enqueueMany(t, first, "with-id", 5), "without-id": enqueueMany(t, first, "without-id", 5)}
 
 	o.begin()
 	var wg sync.WaitGroup
 	var failure error
-	req := &queueboxv1.ClaimRequest{Queue: "unary", MaxMessages: 3, LeaseMs: 1000, WorkerId: "w", ClaimId: newClaimID()}
+	req := &queueboxv1.ClaimRequest{Queue: "with-id", MaxMessages: 3, LeaseMs: 1000, WorkerId: "w", ClaimId: newClaimID()}
 	wg.Go(func() { _, failure = first.Claim(callContext(t), req) })
-	stream, err := first.Work(callContext(t))
-	require.NoError(t, err)
-	require.NoError(t, stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "stream", LeaseMs: 1000}, Credit: 3}))
+	wg.Go(func() {
+		_, _ = first.Claim(callContext(t), &queueboxv1.ClaimRequest{Queue: "without-id", MaxMessages: 3, LeaseMs: 1000})
+	})
 	for _, s := range servers {
 		eventually(t, "readiness names the cause", func() bool {
 			code, body := s.Get(t, "/readyz")
@@ -78,9 +78,8 @@ func (o standbyOutage) run(t *testing.T) {
 	require.Contains(t, report, o.cause)
 	wg.Wait()
 	RequireStatus(t, failure, outcomeUnknown)
-	_, err = second.Claim(callContext(t), req)
+	_, err := second.Claim(callContext(t), req)
 	RequireStatus(t, err, storageUnavailable)
-	require.NoError(t, stream.CloseSend())
 
 	o.end()
 	require.NoError(t, servers[1].WaitServing(hangTimeout))

@@ -61,9 +61,7 @@ func TestM5M6CLIExplainsStuckQueues(t *testing.T) {
 		})
 		require.NoError(t, err)
 		cli("queues create idle")
-		stream, err := c.Work(t.Context())
-		require.NoError(t, err)
-		require.NoError(t, stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "idle", WorkerId: "w-idle"}, Credit: 3}))
+		keepClaiming(t, c, &queueboxv1.ClaimRequest{Queue: "idle", WorkerId: "w-idle", MaxMessages: 3})
 
 		await("workers list", fmt.Sprintf(`hung +w-hung +0 +1 .*\nidle +w-idle +3 +0 +connected +\S*/%d +- +127.0.0.1:\d+ +grpc-go/`, b.Pid()))
 		b.Kill()

@@ -168,8 +168,8 @@ func startUpgradeLoad(t *testing.T, replicas []*Server, options ...queuebox.Opti
 		require.NoError(t, err)
 		var workers sync.WaitGroup
 		t.Cleanup(func() { l.stopProducers(); workers.Wait(); _ = c.Close() })
-		for _, delivery := range []queuebox.Delivery{queuebox.DeliverStream, queuebox.DeliverPoll} {
-			w := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 8, Lease: 5 * time.Minute, Delivery: delivery})
+		for range 2 {
+			w := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 8, Lease: 5 * time.Minute})
 			workers.Go(func() {
 				assert.NoError(t, rawworker.Run(t.Context(), w, "q", func(context.Context, *queuebox.Handle) error {
 					time.Sleep(50 * time.Millisecond) // hold claims while replicas stop

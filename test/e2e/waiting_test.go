@@ -294,3 +294,17 @@ func TestTooManyWaiters(t *testing.T) {
 		}
 	})
 }
+
+// keepClaiming waits for messages like an idle worker, until a call fails or the test ends.
+func keepClaiming(t *testing.T, c *Client, req *queueboxv1.ClaimRequest) {
+	t.Helper()
+	req.WaitMs = 20_000
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() {
+		for err := error(nil); err == nil; {
+			req.ClaimId = newClaimID()
+			_, err = c.Claim(t.Context(), req)
+		}
+	})
+}

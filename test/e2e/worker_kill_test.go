@@ -27,21 +27,16 @@ type workerLog struct {
 	overlapping           []string
 }
 
-// The test repeatedly kills the server while a Go worker runs 200 handlers, once with a Work stream
-// and once with Claim RPCs. No message may be lost, completed twice or handled twice concurrently
-// (K8), and the worker must stop cleanly.
+// The test repeatedly kills the server while a Go worker runs 200 handlers. No message may be lost,
+// completed twice or handled twice concurrently (K8), and the worker must stop cleanly.
 func TestD4_K7_KillUnderAWorkerWith200Handlers_Torture(t *testing.T) {
 	need.Slow(t, "kills the server under load")
 	t.Parallel()
 	messages := need.Size(1200, 3000)
-	for name, method := range map[string]queuebox.Delivery{"stream": queuebox.DeliverStream, "poll": queuebox.DeliverPoll} {
-		t.Run(name, func(t *testing.T) {
-			EachParallel(t, func(t *testing.T, db *Database) { killUnderWorker(t, db, method, messages) })
-		})
-	}
+	EachParallel(t, func(t *testing.T, db *Database) { killUnderWorker(t, db, messages) })
 }
 
-func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery, messages int) {
+func killUnderWorker(t *testing.T, db *Database, messages int) {
 	t.Helper()
 	const (
 		kills = 4
@@ -69,7 +64,7 @@ func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery, messa
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	ended := make(chan error, 1)
-	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 200, Lease: 3 * time.Second, Delivery: method})
+	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 200, Lease: 3 * time.Second})
 	go func() {
 		ended <- rawworker.Run(ctx, worker, queue, func(ctx context.Context, h *queuebox.Handle) error {
 			id := h.Message().ID

@@ -23,7 +23,7 @@ const (
 )
 
 // methods lists a unary RPC, a streaming RPC, and an RPC that needs no credentials.
-var methods = []string{enqueue, queueboxv1.WorkerService_Work_FullMethodName, healthpb.Health_Check_FullMethodName}
+var methods = []string{enqueue, queueboxv1.WorkerService_Heartbeat_FullMethodName, healthpb.Health_Check_FullMethodName}
 
 // Each attack leaves its connections open.
 var attacks = map[string]func(*attacker){
@@ -113,10 +113,10 @@ var attacks = map[string]func(*attacker){
 	},
 	"unread deliveries": func(a *attacker) {
 		a.fill("large", 120)
-		body := encode(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "large", WorkerId: "w"}, Credit: 3})
+		body := encode(&queueboxv1.ClaimRequest{Queue: "large", WorkerId: "w", MaxMessages: 3})
 		a.each(2, func(_ int, c *rawConn) {
 			for range 20 {
-				c.send(c.open(queueboxv1.WorkerService_Work_FullMethodName), body)
+				c.call(queueboxv1.WorkerService_Claim_FullMethodName, body)
 			}
 			c.awaitResponses(20)
 		})

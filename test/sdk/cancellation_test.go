@@ -94,13 +94,13 @@ func streamSignals(s *scenario) {
 	ids := s.enqueueMany(2, awaitCancel)
 	d := s.connect().work(2, withLease(time.Hour))
 	d.await("started", ids...)
-	s.until("a stream to deliver or renew both claims", func() bool {
+	s.until("a stream to renew both claims", func() bool {
 		covered := 0
 		for _, f := range s.proxy.frames() {
 			if f.stream {
-				covered += len(find[*pb.ClaimedMessage](f)) + len(find[*pb.RenewResult](f))
+				covered += len(find[*pb.RenewResult](f))
 			} else if covered == 0 {
-				s.Zero(len(renewals(f)), "a worker that polls renews over a stream") //nolint:testifylint // Empty would print tokens
+				s.Zero(len(renewals(f)), "a worker renews over a stream") //nolint:testifylint // Empty would print tokens
 			}
 		}
 		return covered >= len(ids)

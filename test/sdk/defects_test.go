@@ -2,7 +2,9 @@ package sdk
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -42,7 +44,7 @@ func renewsOnHandlerThread(s *scenario) defect {
 func stopsRenewingAfterDisconnect(*scenario) defect {
 	var disconnected atomic.Bool
 	return defect{failure: "renewals resume after a restart", wire: func(f frame) error {
-		disconnected.CompareAndSwap(false, f.stream && f.end != nil)
+		disconnected.CompareAndSwap(false, f.end != nil && (f.stream || !errors.Is(f.end, io.EOF)))
 		return dropRenewals(disconnected.Load)(f)
 	}}
 }
@@ -51,6 +53,20 @@ func exitsDuringOutage(s *scenario) defect {
 	return defect{failure: "the driver exited", wire: func(f frame) error {
 		if status.Code(f.end) == codes.Unavailable {
 			return s.drivers[0].cmd.Process.Kill()
+		}
+		return nil
+	}}
+}
+
+// sendsNoKeepalive needs only the defect's proxy, which answers pings and sends none itself.
+func sendsNoKeepalive(*scenario) defect {
+	return defect{failure: "survives a silent replica", wire: func(frame) error { return nil }}
+}
+
+func abandonsSlowRenewals(*scenario) defect {
+	return defect{failure: "a slow renewal counts", wire: func(f frame) error {
+		if has[*pb.RenewResponse](f) {
+			return errUnavailable
 		}
 		return nil
 	}}
@@ -100,7 +116,7 @@ func treatsCancelAsLoss(*scenario) defect {
 
 func renewsWithUnaryCalls(*scenario) defect {
 	return defect{
-		failure: "a worker that polls renews over a stream",
+		failure: "a worker renews over a stream",
 		command: func(c obj) { merge(c, withLease(leases(2))) },
 		wire: func(f frame) error {
 			if f.stream {
@@ -140,7 +156,7 @@ func sharesOneHandler(*scenario) defect {
 }
 
 func prefetches(*scenario) defect {
-	return defect{failure: "claims only for free slots", wire: each(func(r *pb.WorkRequest) { r.Credit *= 2 })}
+	return defect{failure: "claims only for free slots", wire: each(func(r *pb.ClaimRequest) { r.MaxMessages *= 2 })}
 }
 
 func renewsOneByOne(s *scenario) defect {

@@ -1,6 +1,7 @@
 package sdk
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -38,28 +39,23 @@ func (d *driver) requireNotStarted(id string) {
 
 // awaitClaim waits until the driver has asked for a message.
 func (s *scenario) awaitClaim() {
-	s.until("a claim", func() bool {
-		frames := s.proxy.frames()
-		return len(find[*pb.ClaimRequest](frames...))+len(find[*pb.WorkRequest](frames...)) > 0
-	})
+	s.until("a claim", func() bool { return slices.ContainsFunc(s.proxy.frames(), has[*pb.ClaimRequest]) })
 }
 
 // pausedIdleWorker leaves a delivery in the socket buffer of a stopped process.
-func pausedIdleWorker(poll bool) func(*scenario) {
-	return func(s *scenario) {
-		d := s.connect()
-		// Stopping the process any earlier could catch it between two polls.
-		pause := sync.OnceFunc(func() {
-			_ = d.shell(`kill -s STOP -- "-$0"`).Run()
-			time.Sleep(quietPeriod) // threads stop asynchronously
-		})
-		s.proxy.intercept(each(func(*pb.ClaimedMessage) { pause() }))
-		d.work(1, withLease(leases(1)), obj{"poll": poll})
-		s.awaitClaim()
-		id := s.staleDelivery()
-		d.signal("CONT")
-		d.requireNotStarted(id)
-	}
+func pausedIdleWorker(s *scenario) {
+	d := s.connect()
+	// Stopping the process any earlier could catch it between two polls.
+	pause := sync.OnceFunc(func() {
+		_ = d.shell(`kill -s STOP -- "-$0"`).Run()
+		time.Sleep(quietPeriod) // threads stop asynchronously
+	})
+	s.proxy.intercept(each(func(*pb.ClaimedMessage) { pause() }))
+	d.work(1, withLease(leases(1)))
+	s.awaitClaim()
+	id := s.staleDelivery()
+	d.signal("CONT")
+	d.requireNotStarted(id)
 }
 
 func deliveryHeldBack(s *scenario) {
@@ -102,12 +98,10 @@ func uncertainDelivery(s *scenario) {
 }
 
 // startsWithoutRenewal delivers a message late in a long poll, with the default lease.
-func startsWithoutRenewal(poll bool) func(*scenario) {
-	return func(s *scenario) {
-		s.proxy.intercept(dropRenewals(func() bool { return true }))
-		s.connect().send("work", obj{"queues": []obj{workQueue(s.queue, 1)}, "poll": poll})
-		s.awaitClaim()
-		time.Sleep(12 * time.Second)
-		s.completes("K2: by default no renewal precedes a handler", s.enqueue())
-	}
+func startsWithoutRenewal(s *scenario) {
+	s.proxy.intercept(dropRenewals(func() bool { return true }))
+	s.connect().send("work", obj{"queues": []obj{workQueue(s.queue, 1)}})
+	s.awaitClaim()
+	time.Sleep(12 * time.Second)
+	s.completes("K2: by default no renewal precedes a handler", s.enqueue())
 }

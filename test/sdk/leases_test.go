@@ -98,7 +98,7 @@ func renewalStalls(s *scenario) {
 	id := s.enqueue(gate)
 	var stalled atomic.Bool
 	s.hold(func(f frame) bool { return len(renewals(f)) > 0 && !stalled.Swap(true) })
-	s.connect().work(1, withLease(leases(3))).await("started", id)
+	s.connect().work(1).await("started", id)
 	s.renews("K2: a stalled renewal is retried", id)
 	open()
 	s.completes("a stalled renewal costs no attempt", id)
@@ -107,7 +107,7 @@ func renewalStalls(s *scenario) {
 func claimResponseLost(s *scenario) {
 	id := s.enqueue()
 	s.loseResponse(has[*pb.ClaimedMessage])
-	s.connect().work(1, obj{"poll": true})
+	s.connect().work(1)
 	var claims []*pb.ClaimRequest
 	s.until("a second Claim", func() bool {
 		claims = find[*pb.ClaimRequest](s.proxy.frames()...)

@@ -97,8 +97,8 @@ type Event struct {
 	Key     string
 	Attempt int32
 	Lease   time.Duration
-	// ReleaseOnClose means that the lease ends as soon as the gRPC stream that delivered the
-	// message breaks (T3).
+	// ReleaseOnClose means that the lease ends as soon as the Heartbeat stream that renewed it
+	// breaks (T3).
 	ReleaseOnClose bool
 
 	// These fields describe the response to a Complete, Retry, DeadLetter or Release request. Result

@@ -16,7 +16,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// A sender sends one settlement: as a unary call, on a Work stream or in a client transaction.
+// A sender sends one settlement: as a unary call or in a client transaction.
 type sender func(context.Context, *queueboxv1.SettleItem) (*queueboxv1.SettleResult, error)
 
 // errUnknown is a sender's error if it received no result.

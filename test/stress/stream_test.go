@@ -2,107 +2,62 @@ package stress
 
 import (
 	"context"
-	"errors"
-	"io"
 	"sync"
-	"time"
-
-	"google.golang.org/grpc"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// stream is an open Work stream shared by concurrent handlers.
-type stream struct {
-	history *History
-	replica *replica
-	wire    grpc.BidiStreamingClient[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
-	// credits holds the time at which each unused credit was granted. The server cannot claim a
-	// message before it has the credit.
-	credits chan time.Duration
-	// pending maps a sequence number to the channel that awaits its response.
-	pending sync.Map
-
-	mu       sync.Mutex // guards sequence and wire.Send
-	sequence int64
-}
-
-// workOnStream handles deliveries on one stream and cancels it after 1 to 3 seconds.
+// workOnStream handles one batch after renewing it on a Heartbeat stream with release_on_close. It
+// sometimes breaks the stream, so that the end of the leases races with the settlements (T3).
 func (r *run) workOnStream(ctx context.Context, a *actor) {
-	var handlers sync.WaitGroup
-	defer handlers.Wait()
-	streamCtx, cancel := context.WithCancel(ctx)
+	streamCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	defer time.AfterFunc(time.Duration(1+a.IntN(3))*time.Second, cancel).Stop()
-	opened := r.history.Now()
-	rep := a.replica()
-	wire, err := rep.Work(streamCtx)
-	if err != nil {
-		return
+	claim := Event{Span: Span{Start: r.history.Now()}, Queue: a.mainQueue(), Lease: a.lease(), ReleaseOnClose: true}
+	out, err := a.replica().Claim(streamCtx, &queueboxv1.ClaimRequest{
+		Queue:       claim.Queue,
+		WorkerId:    "stream",
+		LeaseMs:     claim.Lease.Milliseconds(),
+		MaxMessages: 1 + a.Int32N(6),
+		MaxBytes:    pick(a.Rand, 0, 0, 1+a.Int64N(60)),
+		WaitMs:      200,
+	})
+	r.statusOf(Deliver, claim.Start, err)
+	stream, streamErr := a.replica().Heartbeat(streamCtx)
+	var deliveries []Event
+	for _, m := range out.GetMessages() {
+		deliveries = append(deliveries, r.recordDelivery(claim, m))
 	}
-	claim := Event{Queue: a.mainQueue(), Lease: a.lease(), ReleaseOnClose: a.oneIn(4)}
-	s := &stream{history: r.history, replica: rep, wire: wire, credits: make(chan time.Duration, 1+a.IntN(6))}
-	s.request(&queueboxv1.WorkRequest{Credit: int32(cap(s.credits)), Start: &queueboxv1.WorkStart{
-		Queue: claim.Queue, WorkerId: "stream", LeaseMs: claim.Lease.Milliseconds(), ReleaseOnClose: claim.ReleaseOnClose,
-		MaxOutstandingBytes: pick(a.Rand, 0, 0, 1+a.Int64N(60)),
-	}}, nil)
-	for {
-		out, err := wire.Recv()
-		if err != nil {
-			if !errors.Is(err, io.EOF) {
-				r.statusOf(Deliver, opened, err)
-			}
-			return
+	if streamErr == nil {
+		for _, d := range deliveries {
+			r.renewOnStream(stream, d)
 		}
-		if waiter, ok := s.pending.LoadAndDelete(out.GetSequence()); ok && len(out.GetSettleResults()) == 1 {
-			waiter.(chan *queueboxv1.SettleResult) <- out.GetSettleResults()[0]
-		} else if out.GetSequence() != 0 {
-			r.history.Fail(BadResponse, "unexpected response on a Work stream (T1): %v", out)
-		}
-		for _, m := range out.GetDeliveries() {
-			select {
-			case claim.Start = <-s.credits:
-			default:
-				r.history.Fail(BadResponse, "a Work stream delivered more messages than its credit (T3)")
-				return
-			}
-			d, h := r.recordDelivery(claim, m), a.fork()
+	}
+	if a.oneIn(8) {
+		cancel()
+	}
+	var handlers sync.WaitGroup
+	for _, d := range deliveries {
+		h := a.fork()
+		handlers.Go(func() { h.handle(ctx, d, h.replica().send) })
+	}
+	handlers.Wait()
+}
+
+// renewOnStream sends and records a renewal of delivery d.
+func (r *run) renewOnStream(stream queueboxv1.WorkerService_HeartbeatClient, d Event) {
+	save := Event{Op: Renew, Queue: d.Queue, Payload: d.Payload, ID: d.ID, Token: d.Token, Checkpoint: checkpointOf(d, Renew)}
+	r.history.Do(save, func(e *Event) {
+		items := []*queueboxv1.RenewItem{{MessageId: d.ID, ClaimToken: d.Token, Checkpoint: []byte(e.Checkpoint)}}
+		// Recv reports a broken stream.
+		_ = stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: d.Queue, Renewals: items, ReleaseOnClose: true})
+		out, err := stream.Recv()
+		switch {
+		case err != nil:
+		case out.GetResults()[0].GetRenewed() != nil:
+			e.Status = Applied
 			r.count(streamClaims, 1)
-			handlers.Go(func() {
-				h.handle(ctx, d, s.send)
-				sleep(ctx, r.pace)
-				s.request(&queueboxv1.WorkRequest{Credit: 1}, nil)
-			})
+		case out.GetResults()[0].GetError().GetReason() == queueboxv1.ErrorReason_ERROR_REASON_CLAIM_LOST:
+			e.Status = Refused
 		}
-	}
-}
-
-// request sends req. If result is not nil, it will receive the result of req's settlement.
-func (s *stream) request(req *queueboxv1.WorkRequest, result chan *queueboxv1.SettleResult) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for range req.GetCredit() {
-		s.credits <- s.history.Now()
-	}
-	if result != nil {
-		s.sequence++
-		req.Sequence = s.sequence
-		s.pending.Store(s.sequence, result)
-	}
-	_ = s.wire.Send(req) // Recv reports a broken stream.
-}
-
-// send is the sender for this stream.
-func (s *stream) send(_ context.Context, item *queueboxv1.SettleItem) (*queueboxv1.SettleResult, error) {
-	result := make(chan *queueboxv1.SettleResult, 1)
-	s.request(&queueboxv1.WorkRequest{Settlements: []*queueboxv1.SettleItem{item}}, result)
-	select {
-	case res := <-result:
-		if res.GetError() == nil && item.GetComplete() != nil && !res.GetAlreadySettled() {
-			s.replica.completed.Add(1)
-		}
-		return res, nil
-	case <-s.wire.Context().Done():
-		return nil, errUnknown
-	}
+	})
 }

@@ -85,7 +85,7 @@ func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler 
 	ctx = faketx.With(ctx, enqueued)
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll, HandlerTimeout: queuebox.NoTimeout})
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{HandlerTimeout: queuebox.NoTimeout})
 	worker.Use(func(next queuebox.Handler) queuebox.Handler {
 		return func(_ context.Context, h *queuebox.Handle) error {
 			defer stop() // the worker settles this message but claims no other
@@ -108,7 +108,7 @@ func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler 
 	return d.settlement, err
 }
 
-// lease is long enough to need no renewal, even in the virtual time of package synctest.
+// lease is long enough to need only its first renewal, even in the virtual time of package synctest.
 const lease = 10 * 365 * 24 * time.Hour
 
 // delivery stands in for the server. It delivers a message to the worker and records how the worker
@@ -126,6 +126,9 @@ func (d *delivery[R]) respond(req any) proto.Message {
 	switch req := req.(type) {
 	case *queueboxv1.ClaimRequest:
 		return &queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{{LeaseRemainingMs: lease.Milliseconds()}}}
+	case *queueboxv1.BatchRenewRequest:
+		renewed := &queueboxv1.RenewResult_Renewed{Renewed: &queueboxv1.RenewResponse{LeaseRemainingMs: lease.Milliseconds()}}
+		return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{{Outcome: renewed}}}
 	case *queueboxv1.RenewRequest:
 		if req.Checkpoint != nil {
 			d.checkpoint = req.GetCheckpoint()

@@ -7,12 +7,13 @@
 package queueboxv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -3926,7 +3927,7 @@ type Worker struct {
 	Address string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
 	// User agent of the first call on that connection, truncated to 128 bytes.
 	UserAgent string `protobuf:"bytes,6,opt,name=user_agent,json=userAgent,proto3" json:"user_agent,omitempty"`
-	// True if the worker has an open Work stream or a Claim in progress.
+	// True if the worker has a Claim in progress.
 	Connected bool `protobuf:"varint,7,opt,name=connected,proto3" json:"connected,omitempty"`
 	// Number of messages that the worker has requested and not yet received.
 	FreeSlots int64 `protobuf:"varint,8,opt,name=free_slots,json=freeSlots,proto3" json:"free_slots,omitempty"`
@@ -7320,10 +7321,10 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"page_token\x18\x02 \x01(\tR\tpageToken\"h\n" +
 	"\x12ListQueuesResponse\x12*\n" +
 	"\x06queues\x18\x01 \x03(\v2\x12.queuebox.v1.QueueR\x06queues\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"x\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"e\n" +
 	"\x12UpdateQueueRequest\x12(\n" +
 	"\x05queue\x18\x01 \x01(\v2\x12.queuebox.v1.QueueR\x05queue\x12%\n" +
-	"\x0ereset_settings\x18\x03 \x03(\tR\rresetSettingsJ\x04\b\x02\x10\x03R\vupdate_mask\"?\n" +
+	"\x0ereset_settings\x18\x03 \x03(\tR\rresetSettings\"?\n" +
 	"\x13UpdateQueueResponse\x12(\n" +
 	"\x05queue\x18\x01 \x01(\v2\x12.queuebox.v1.QueueR\x05queue\")\n" +
 	"\x11PauseQueueRequest\x12\x14\n" +
@@ -7592,19 +7593,19 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12!\n" +
 	"\fresume_token\x18\x03 \x01(\tR\vresumeToken\x12.\n" +
-	"\x06report\x18\x04 \x01(\v2\x16.queuebox.v1.RunReportR\x06report\"\xe2\x01\n" +
+	"\x06report\x18\x04 \x01(\v2\x16.queuebox.v1.RunReportR\x06report\"\xd2\x01\n" +
 	"\x15ReplayMessagesRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x122\n" +
 	"\x06filter\x18\x02 \x01(\v2\x1a.queuebox.v1.MessageFilterR\x06filter\x12!\n" +
 	"\fmax_messages\x18\x03 \x01(\x05R\vmaxMessages\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12!\n" +
 	"\fresume_token\x18\x05 \x01(\tR\vresumeToken\x12\x10\n" +
-	"\x03all\x18\a \x01(\bR\x03allJ\x04\b\x06\x10\aR\brejected\"\xb4\x01\n" +
+	"\x03all\x18\a \x01(\bR\x03all\"\xa4\x01\n" +
 	"\x16ReplayMessagesResponse\x12#\n" +
 	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12!\n" +
 	"\fresume_token\x18\x03 \x01(\tR\vresumeToken\x12.\n" +
-	"\x06report\x18\x05 \x01(\v2\x16.queuebox.v1.RunReportR\x06reportJ\x04\b\x04\x10\x05R\boutcomes\"\x92\x01\n" +
+	"\x06report\x18\x05 \x01(\v2\x16.queuebox.v1.RunReportR\x06report\"\x92\x01\n" +
 	"\x1bReplayRejectedEventsRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12!\n" +
 	"\fmax_messages\x18\x02 \x01(\x05R\vmaxMessages\x12\x17\n" +
@@ -7679,12 +7680,12 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\n" +
 	"max_groups\x18\x02 \x01(\x05R\tmaxGroups\"@\n" +
 	"\x12ListGroupsResponse\x12*\n" +
-	"\x06groups\x18\x01 \x03(\v2\x12.queuebox.v1.GroupR\x06groups\"\xb5\x01\n" +
+	"\x06groups\x18\x01 \x03(\v2\x12.queuebox.v1.GroupR\x06groups\"\x9f\x01\n" +
 	"\x05Group\x12\x1b\n" +
 	"\tgroup_key\x18\x01 \x01(\tR\bgroupKey\x12%\n" +
 	"\x0eadmitted_count\x18\x02 \x01(\x03R\radmittedCount\x12#\n" +
 	"\rwaiting_count\x18\x03 \x01(\x03R\fwaitingCount\x12-\n" +
-	"\x05limit\x18\x05 \x01(\v2\x17.queuebox.v1.GroupLimitR\x05limitJ\x04\b\x04\x10\x05R\x0ecallback_count\"h\n" +
+	"\x05limit\x18\x05 \x01(\v2\x17.queuebox.v1.GroupLimitR\x05limit\"h\n" +
 	"\x14ListSchedulesRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
@@ -7780,7 +7781,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x15SKIP_REASON_DUE_LATER\x10\x06\x12\x1c\n" +
 	"\x18SKIP_REASON_WOULD_EXPIRE\x10\a\x12\x18\n" +
 	"\x14SKIP_REASON_CALLBACK\x10\b\x12\x18\n" +
-	"\x14SKIP_REASON_OBSOLETE\x10\t*\xae\t\n" +
+	"\x14SKIP_REASON_OBSOLETE\x10\t*\x8b\t\n" +
 	"\n" +
 	"QueueCause\x12\x1b\n" +
 	"\x17QUEUE_CAUSE_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -7818,7 +7819,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x19QUEUE_CAUSE_CALLBACK_HELD\x10 \x12\x1c\n" +
 	"\x18QUEUE_CAUSE_GROUP_PAUSED\x10!\x12#\n" +
 	"\x1fQUEUE_CAUSE_RETENTION_TOO_SHORT\x10\"\x12\"\n" +
-	"\x1eQUEUE_CAUSE_SCHEDULE_SUSPENDED\x10#\"\x04\b\x1c\x10\x1c*\x1bQUEUE_CAUSE_CONFIG_MISMATCH*f\n" +
+	"\x1eQUEUE_CAUSE_SCHEDULE_SUSPENDED\x10#*f\n" +
 	"\x0eScheduleMissed\x12\x1f\n" +
 	"\x1bSCHEDULE_MISSED_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16SCHEDULE_MISSED_LATEST\x10\x01\x12\x17\n" +

@@ -7,12 +7,13 @@
 package queueboxv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -477,6 +478,10 @@ func (AttemptOutcome) EnumDescriptor() ([]byte, []int) {
 }
 
 // Message is a stored message and its delivery state. Timestamps use the database clock.
+//
+// Only AdminService sets failed_attempts, status, error_group, payload_preview,
+// max_attempts_inherited, blocks_ordering_key and replace_pending. Like that service, these fields
+// and their types are exempt from the compatibility promise.
 type Message struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Server-assigned identifier, opaque to clients.
@@ -545,7 +550,7 @@ type Message struct {
 	Checkpoint []byte `protobuf:"bytes,32,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	// The latest progress that a worker reported. Deliveries omit it.
 	Progress string `protobuf:"bytes,33,opt,name=progress,proto3" json:"progress,omitempty"`
-	// What the message is doing. Only AdminService sets this field and the following ones.
+	// What the message is doing.
 	Status MessageStatus `protobuf:"varint,34,opt,name=status,proto3,enum=queuebox.v1.MessageStatus" json:"status,omitempty"`
 	// Name of the message's task, from the attribute "queuebox-task".
 	Task string `protobuf:"bytes,35,opt,name=task,proto3" json:"task,omitempty"`
@@ -568,7 +573,7 @@ type Message struct {
 	RequireSuccess bool `protobuf:"varint,44,opt,name=require_success,json=requireSuccess,proto3" json:"require_success,omitempty"`
 	// How the members of after_batch ended. Set once the batch has released the message.
 	BatchOutcome *BatchOutcome `protobuf:"bytes,45,opt,name=batch_outcome,json=batchOutcome,proto3" json:"batch_outcome,omitempty"`
-	// True if the message was enqueued with replace_pending. Only AdminService sets this field.
+	// True if the message was enqueued with replace_pending.
 	ReplacePending bool `protobuf:"varint,46,opt,name=replace_pending,json=replacePending,proto3" json:"replace_pending,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1132,7 +1137,7 @@ var File_queuebox_v1_message_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\n" +
-	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa2\x0f\n" +
+	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe6\x0e\n" +
 	"\aMessage\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x14\n" +
@@ -1198,7 +1203,7 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\x1d\x10\x1eJ\x04\b\x1e\x10\x1fJ\x04\b&\x10'R\vafter_groupR\rgroup_outcomeR\fhold_on_dead\"\x7f\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x7f\n" +
 	"\fBatchOutcome\x12'\n" +
 	"\x0fcompleted_count\x18\x01 \x01(\x03R\x0ecompletedCount\x12\x1d\n" +
 	"\n" +

@@ -7,12 +7,13 @@
 package queueboxv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -31,7 +32,8 @@ type EnqueueRequest struct {
 	Payload []byte `protobuf:"bytes,2,opt,name=payload,proto3" json:"payload,omitempty"`
 	// Media type of the payload, such as "application/json". At most 255 bytes.
 	ContentType string `protobuf:"bytes,3,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
-	// Key-value headers delivered with the message. At most 64 entries and 64 KiB in total.
+	// Key-value headers delivered with the message. At most 64 entries and 64 KiB in total. The
+	// attribute "queuebox-task" names the message's task, by which the SDKs choose a handler.
 	Attributes map[string]string `protobuf:"bytes,4,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Optional deduplication key, at most 255 bytes. While the queue retains a message with this key,
 	// another enqueue with the key returns that message if the content is the same, and otherwise
@@ -1591,7 +1593,7 @@ var File_queuebox_v1_producer_service_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\n" +
-	"\"queuebox/v1/producer_service.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19queuebox/v1/message.proto\"\xf2\a\n" +
+	"\"queuebox/v1/producer_service.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19queuebox/v1/message.proto\"\xcb\a\n" +
 	"\x0eEnqueueRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12!\n" +
@@ -1628,7 +1630,7 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\x11\x10\x12J\x04\b\x12\x10\x13R\vafter_groupR\fhold_on_dead\"\xbc\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbc\x01\n" +
 	"\x0fEnqueueResponse\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1c\n" +

@@ -8,6 +8,7 @@ package queueboxv1
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -40,7 +41,7 @@ type ProducerServiceClient interface {
 	// BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
 	BatchEnqueue(ctx context.Context, in *BatchEnqueueRequest, opts ...grpc.CallOption) (*BatchEnqueueResponse, error)
 	// Cancel cancels a pending message. If the message is claimed, the server asks the worker to
-	// stop, either on the worker's Work or Heartbeat stream or in the response to its next lease
+	// stop, either on the worker's Heartbeat stream or in the response to its next lease
 	// renewal. The worker may still complete the message.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
@@ -165,7 +166,7 @@ type ProducerServiceServer interface {
 	// BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
 	BatchEnqueue(context.Context, *BatchEnqueueRequest) (*BatchEnqueueResponse, error)
 	// Cancel cancels a pending message. If the message is claimed, the server asks the worker to
-	// stop, either on the worker's Work or Heartbeat stream or in the response to its next lease
+	// stop, either on the worker's Heartbeat stream or in the response to its next lease
 	// renewal. The worker may still complete the message.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It

@@ -7,12 +7,13 @@
 package queueboxv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -1598,7 +1599,7 @@ func (x *ReleaseResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// SettleItem is one settlement in a batch or stream.
+// SettleItem is one settlement in a batch.
 type SettleItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Exactly one field must be set.
@@ -1937,12 +1938,15 @@ type HeartbeatRequest struct {
 	Sequence int64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Queue that the renewals belong to. It may differ between requests.
 	Queue string `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Name that identifies the worker.
-	WorkerId string `protobuf:"bytes,3,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
 	// Leases to renew, at most 1000.
-	Renewals      []*RenewItem `protobuf:"bytes,4,rep,name=renewals,proto3" json:"renewals,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Renewals []*RenewItem `protobuf:"bytes,4,rep,name=renewals,proto3" json:"renewals,omitempty"`
+	// Once a request has set this field, the server ends the stream's leases when the client closes the
+	// stream or the connection breaks. These are the leases, at most 16384, whose latest renewal was on
+	// this stream. Unlike a Release, this counts the attempt. The option has no effect if the server
+	// closes the stream, crashes or has already sent draining.
+	ReleaseOnClose bool `protobuf:"varint,5,opt,name=release_on_close,json=releaseOnClose,proto3" json:"release_on_close,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *HeartbeatRequest) Reset() {
@@ -1989,18 +1993,18 @@ func (x *HeartbeatRequest) GetQueue() string {
 	return ""
 }
 
-func (x *HeartbeatRequest) GetWorkerId() string {
-	if x != nil {
-		return x.WorkerId
-	}
-	return ""
-}
-
 func (x *HeartbeatRequest) GetRenewals() []*RenewItem {
 	if x != nil {
 		return x.Renewals
 	}
 	return nil
+}
+
+func (x *HeartbeatRequest) GetReleaseOnClose() bool {
+	if x != nil {
+		return x.ReleaseOnClose
+	}
+	return false
 }
 
 // HeartbeatResponse answers a request. The server also sends it unprompted, to ask the worker to
@@ -2148,308 +2152,6 @@ func (x *Revocation) GetClaimToken() string {
 func (x *Revocation) GetClaimLost() bool {
 	if x != nil {
 		return x.ClaimLost
-	}
-	return false
-}
-
-// WorkRequest is a frame (one gRPC message) sent by the worker. One frame may set several fields. A
-// frame that breaks a rule in the field descriptions below has no effect and ends the stream with
-// INVALID_ARGUMENT. An error within one settlement or renewal fails only that item and leaves the
-// stream open.
-type WorkRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Settings for the stream. Required in the first frame and not allowed in later frames.
-	Start *WorkStart `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
-	// Number of additional messages that the server may deliver. Each delivery uses one credit;
-	// settling does not restore it. Unused credit must not exceed 100000.
-	Credit int32 `protobuf:"varint,2,opt,name=credit,proto3" json:"credit,omitempty"`
-	// Claims to settle, at most 1000. An empty queue name means the stream's queue.
-	Settlements []*SettleItem `protobuf:"bytes,3,rep,name=settlements,proto3" json:"settlements,omitempty"`
-	// Leases to renew in the stream's queue, at most 1000. They are applied before this frame's
-	// settlements.
-	Renewals []*RenewItem `protobuf:"bytes,4,rep,name=renewals,proto3" json:"renewals,omitempty"`
-	// Client-chosen, non-negative number that the response echoes. If it is 0, the frame gets no
-	// response and may set only the `start` and `credit` fields. Otherwise the frame gets exactly one
-	// response, so a frame with only a sequence number serves as a ping.
-	//
-	// The server processes up to 256 frames concurrently, so responses may arrive out of order.
-	// Increment the number for each frame; the server does not check order or uniqueness.
-	Sequence      int64 `protobuf:"varint,5,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WorkRequest) Reset() {
-	*x = WorkRequest{}
-	mi := &file_queuebox_v1_worker_service_proto_msgTypes[24]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WorkRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WorkRequest) ProtoMessage() {}
-
-func (x *WorkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_worker_service_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WorkRequest.ProtoReflect.Descriptor instead.
-func (*WorkRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_worker_service_proto_rawDescGZIP(), []int{24}
-}
-
-func (x *WorkRequest) GetStart() *WorkStart {
-	if x != nil {
-		return x.Start
-	}
-	return nil
-}
-
-func (x *WorkRequest) GetCredit() int32 {
-	if x != nil {
-		return x.Credit
-	}
-	return 0
-}
-
-func (x *WorkRequest) GetSettlements() []*SettleItem {
-	if x != nil {
-		return x.Settlements
-	}
-	return nil
-}
-
-func (x *WorkRequest) GetRenewals() []*RenewItem {
-	if x != nil {
-		return x.Renewals
-	}
-	return nil
-}
-
-func (x *WorkRequest) GetSequence() int64 {
-	if x != nil {
-		return x.Sequence
-	}
-	return 0
-}
-
-// WorkStart configures a Work stream.
-//
-// If release_on_close or max_outstanding_bytes is set, the server must track every unsettled
-// message of the stream. To bound its memory use, it pauses deliveries while the stream has 100000
-// unsettled messages. This limit drops to 16384 while the replica is tracking 262144 or more claims
-// across all its streams.
-type WorkStart struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the queue to claim from. If it is paused or does not exist yet, the stream waits.
-	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Name that identifies the worker.
-	WorkerId string `protobuf:"bytes,2,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
-	// Lease duration in milliseconds, within the queue's limits; 0 uses the queue's default.
-	LeaseMs int64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// Limit on the total payload bytes of outstanding deliveries; 0 means unlimited. A delivery is
-	// outstanding until its lease expires or the worker settles it through the replica that serves
-	// the stream. If nothing is outstanding, one message is delivered regardless of its size.
-	MaxOutstandingBytes int64 `protobuf:"varint,4,opt,name=max_outstanding_bytes,json=maxOutstandingBytes,proto3" json:"max_outstanding_bytes,omitempty"`
-	// If true, the server ends the stream's leases when the client closes the stream or the
-	// connection breaks. A lease belongs to the stream on which it was last granted or renewed.
-	// Unlike a Release, ending a lease in this way counts the attempt toward max_attempts. The option
-	// has no effect if the server closes the stream, crashes or has already set
-	// WorkResponse.draining.
-	ReleaseOnClose bool `protobuf:"varint,5,opt,name=release_on_close,json=releaseOnClose,proto3" json:"release_on_close,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *WorkStart) Reset() {
-	*x = WorkStart{}
-	mi := &file_queuebox_v1_worker_service_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WorkStart) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WorkStart) ProtoMessage() {}
-
-func (x *WorkStart) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_worker_service_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WorkStart.ProtoReflect.Descriptor instead.
-func (*WorkStart) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_worker_service_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *WorkStart) GetQueue() string {
-	if x != nil {
-		return x.Queue
-	}
-	return ""
-}
-
-func (x *WorkStart) GetWorkerId() string {
-	if x != nil {
-		return x.WorkerId
-	}
-	return ""
-}
-
-func (x *WorkStart) GetLeaseMs() int64 {
-	if x != nil {
-		return x.LeaseMs
-	}
-	return 0
-}
-
-func (x *WorkStart) GetMaxOutstandingBytes() int64 {
-	if x != nil {
-		return x.MaxOutstandingBytes
-	}
-	return 0
-}
-
-func (x *WorkStart) GetReleaseOnClose() bool {
-	if x != nil {
-		return x.ReleaseOnClose
-	}
-	return false
-}
-
-// WorkResponse is a frame sent by the server. It delivers messages, answers a request frame, asks
-// the worker to stop processing messages, or warns that the stream is about to close.
-type WorkResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Sequence number of the request frame being answered, or 0 if the server sent this frame
-	// unprompted, as it does for deliveries.
-	Sequence int64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// Newly leased messages. Each uses one credit.
-	Deliveries []*ClaimedMessage `protobuf:"bytes,2,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
-	// One result per settlement in the request frame, in the same order.
-	SettleResults []*SettleResult `protobuf:"bytes,3,rep,name=settle_results,json=settleResults,proto3" json:"settle_results,omitempty"`
-	// One result per renewal in the request frame, in the same order.
-	RenewResults []*RenewResult `protobuf:"bytes,4,rep,name=renew_results,json=renewResults,proto3" json:"renew_results,omitempty"`
-	// Claims that the worker should stop processing. Only claims delivered or renewed on this stream
-	// are reported.
-	Revocations []*Revocation `protobuf:"bytes,5,rep,name=revocations,proto3" json:"revocations,omitempty"`
-	// True if the server is shutting down or the connection is near the server's
-	// --max-connection-age. Deliveries stop. Settlements and renewals are accepted for two more
-	// seconds or until the client half-closes; then the stream ends with OK. Open a new stream on
-	// another connection, and back off if the new stream also reports draining immediately.
-	Draining bool `protobuf:"varint,6,opt,name=draining,proto3" json:"draining,omitempty"`
-	// Time on the database clock when the server produced this response.
-	ServerTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
-	// True if the queue did not exist when the stream started. Set only in the response to the first
-	// frame, if that frame has a nonzero sequence. The stream stays open and delivers messages once
-	// the queue is created.
-	QueueUnknown  bool `protobuf:"varint,8,opt,name=queue_unknown,json=queueUnknown,proto3" json:"queue_unknown,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WorkResponse) Reset() {
-	*x = WorkResponse{}
-	mi := &file_queuebox_v1_worker_service_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WorkResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WorkResponse) ProtoMessage() {}
-
-func (x *WorkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_worker_service_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WorkResponse.ProtoReflect.Descriptor instead.
-func (*WorkResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_worker_service_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *WorkResponse) GetSequence() int64 {
-	if x != nil {
-		return x.Sequence
-	}
-	return 0
-}
-
-func (x *WorkResponse) GetDeliveries() []*ClaimedMessage {
-	if x != nil {
-		return x.Deliveries
-	}
-	return nil
-}
-
-func (x *WorkResponse) GetSettleResults() []*SettleResult {
-	if x != nil {
-		return x.SettleResults
-	}
-	return nil
-}
-
-func (x *WorkResponse) GetRenewResults() []*RenewResult {
-	if x != nil {
-		return x.RenewResults
-	}
-	return nil
-}
-
-func (x *WorkResponse) GetRevocations() []*Revocation {
-	if x != nil {
-		return x.Revocations
-	}
-	return nil
-}
-
-func (x *WorkResponse) GetDraining() bool {
-	if x != nil {
-		return x.Draining
-	}
-	return false
-}
-
-func (x *WorkResponse) GetServerTime() *timestamppb.Timestamp {
-	if x != nil {
-		return x.ServerTime
-	}
-	return nil
-}
-
-func (x *WorkResponse) GetQueueUnknown() bool {
-	if x != nil {
-		return x.QueueUnknown
 	}
 	return false
 }
@@ -2624,12 +2326,12 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x13BatchSettleResponse\x123\n" +
 	"\aresults\x18\x01 \x03(\v2\x19.queuebox.v1.SettleResultR\aresults\x12;\n" +
 	"\vserver_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\x95\x01\n" +
+	"serverTime\"\xa2\x01\n" +
 	"\x10HeartbeatRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x03R\bsequence\x12\x14\n" +
-	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x1b\n" +
-	"\tworker_id\x18\x03 \x01(\tR\bworkerId\x122\n" +
-	"\brenewals\x18\x04 \x03(\v2\x16.queuebox.v1.RenewItemR\brenewals\"\xf7\x01\n" +
+	"\x05queue\x18\x02 \x01(\tR\x05queue\x122\n" +
+	"\brenewals\x18\x04 \x03(\v2\x16.queuebox.v1.RenewItemR\brenewals\x12(\n" +
+	"\x10release_on_close\x18\x05 \x01(\bR\x0ereleaseOnClose\"\xf7\x01\n" +
 	"\x11HeartbeatResponse\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x03R\bsequence\x122\n" +
 	"\aresults\x18\x02 \x03(\v2\x18.queuebox.v1.RenewResultR\aresults\x129\n" +
@@ -2644,31 +2346,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\vclaim_token\x18\x02 \x01(\tR\n" +
 	"claimToken\x12\x1d\n" +
 	"\n" +
-	"claim_lost\x18\x03 \x01(\bR\tclaimLost\"\xde\x01\n" +
-	"\vWorkRequest\x12,\n" +
-	"\x05start\x18\x01 \x01(\v2\x16.queuebox.v1.WorkStartR\x05start\x12\x16\n" +
-	"\x06credit\x18\x02 \x01(\x05R\x06credit\x129\n" +
-	"\vsettlements\x18\x03 \x03(\v2\x17.queuebox.v1.SettleItemR\vsettlements\x122\n" +
-	"\brenewals\x18\x04 \x03(\v2\x16.queuebox.v1.RenewItemR\brenewals\x12\x1a\n" +
-	"\bsequence\x18\x05 \x01(\x03R\bsequence\"\xb7\x01\n" +
-	"\tWorkStart\x12\x14\n" +
-	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1b\n" +
-	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x19\n" +
-	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x122\n" +
-	"\x15max_outstanding_bytes\x18\x04 \x01(\x03R\x13maxOutstandingBytes\x12(\n" +
-	"\x10release_on_close\x18\x05 \x01(\bR\x0ereleaseOnClose\"\xa1\x03\n" +
-	"\fWorkResponse\x12\x1a\n" +
-	"\bsequence\x18\x01 \x01(\x03R\bsequence\x12;\n" +
-	"\n" +
-	"deliveries\x18\x02 \x03(\v2\x1b.queuebox.v1.ClaimedMessageR\n" +
-	"deliveries\x12@\n" +
-	"\x0esettle_results\x18\x03 \x03(\v2\x19.queuebox.v1.SettleResultR\rsettleResults\x12=\n" +
-	"\rrenew_results\x18\x04 \x03(\v2\x18.queuebox.v1.RenewResultR\frenewResults\x129\n" +
-	"\vrevocations\x18\x05 \x03(\v2\x17.queuebox.v1.RevocationR\vrevocations\x12\x1a\n" +
-	"\bdraining\x18\x06 \x01(\bR\bdraining\x12;\n" +
-	"\vserver_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\x12#\n" +
-	"\rqueue_unknown\x18\b \x01(\bR\fqueueUnknown*\xc3\x02\n" +
+	"claim_lost\x18\x03 \x01(\bR\tclaimLost*\xc3\x02\n" +
 	"\vEmptyReason\x12\x1c\n" +
 	"\x18EMPTY_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17EMPTY_REASON_NONE_READY\x10\x01\x12\x17\n" +
@@ -2686,7 +2364,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x16SETTLE_OUTCOME_RETRIED\x10\x02\x12\x17\n" +
 	"\x13SETTLE_OUTCOME_DEAD\x10\x03\x12\x1b\n" +
 	"\x17SETTLE_OUTCOME_RELEASED\x10\x04\x12\x1c\n" +
-	"\x18SETTLE_OUTCOME_CANCELLED\x10\x052\xdf\x05\n" +
+	"\x18SETTLE_OUTCOME_CANCELLED\x10\x052\x9e\x05\n" +
 	"\rWorkerService\x12>\n" +
 	"\x05Claim\x12\x19.queuebox.v1.ClaimRequest\x1a\x1a.queuebox.v1.ClaimResponse\x12>\n" +
 	"\x05Renew\x12\x19.queuebox.v1.RenewRequest\x1a\x1a.queuebox.v1.RenewResponse\x12M\n" +
@@ -2698,8 +2376,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"DeadLetter\x12\x1e.queuebox.v1.DeadLetterRequest\x1a\x1f.queuebox.v1.DeadLetterResponse\x12D\n" +
 	"\aRelease\x12\x1b.queuebox.v1.ReleaseRequest\x1a\x1c.queuebox.v1.ReleaseResponse\x12P\n" +
 	"\vBatchSettle\x12\x1f.queuebox.v1.BatchSettleRequest\x1a .queuebox.v1.BatchSettleResponse\x12N\n" +
-	"\tHeartbeat\x12\x1d.queuebox.v1.HeartbeatRequest\x1a\x1e.queuebox.v1.HeartbeatResponse(\x010\x01\x12?\n" +
-	"\x04Work\x12\x18.queuebox.v1.WorkRequest\x1a\x19.queuebox.v1.WorkResponse(\x010\x01BZ\n" +
+	"\tHeartbeat\x12\x1d.queuebox.v1.HeartbeatRequest\x1a\x1e.queuebox.v1.HeartbeatResponse(\x010\x01BZ\n" +
 	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
 var (
@@ -2715,7 +2392,7 @@ func file_queuebox_v1_worker_service_proto_rawDescGZIP() []byte {
 }
 
 var file_queuebox_v1_worker_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_queuebox_v1_worker_service_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_queuebox_v1_worker_service_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_queuebox_v1_worker_service_proto_goTypes = []any{
 	(EmptyReason)(0),              // 0: queuebox.v1.EmptyReason
 	(SettleOutcome)(0),            // 1: queuebox.v1.SettleOutcome
@@ -2743,85 +2420,72 @@ var file_queuebox_v1_worker_service_proto_goTypes = []any{
 	(*HeartbeatRequest)(nil),      // 23: queuebox.v1.HeartbeatRequest
 	(*HeartbeatResponse)(nil),     // 24: queuebox.v1.HeartbeatResponse
 	(*Revocation)(nil),            // 25: queuebox.v1.Revocation
-	(*WorkRequest)(nil),           // 26: queuebox.v1.WorkRequest
-	(*WorkStart)(nil),             // 27: queuebox.v1.WorkStart
-	(*WorkResponse)(nil),          // 28: queuebox.v1.WorkResponse
-	(*Message)(nil),               // 29: queuebox.v1.Message
-	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
-	(*ItemError)(nil),             // 31: queuebox.v1.ItemError
-	(*EnqueueRequest)(nil),        // 32: queuebox.v1.EnqueueRequest
+	(*Message)(nil),               // 26: queuebox.v1.Message
+	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
+	(*ItemError)(nil),             // 28: queuebox.v1.ItemError
+	(*EnqueueRequest)(nil),        // 29: queuebox.v1.EnqueueRequest
 }
 var file_queuebox_v1_worker_service_proto_depIdxs = []int32{
-	29, // 0: queuebox.v1.ClaimedMessage.message:type_name -> queuebox.v1.Message
-	30, // 1: queuebox.v1.ClaimedMessage.lease_expire_time:type_name -> google.protobuf.Timestamp
+	26, // 0: queuebox.v1.ClaimedMessage.message:type_name -> queuebox.v1.Message
+	27, // 1: queuebox.v1.ClaimedMessage.lease_expire_time:type_name -> google.protobuf.Timestamp
 	3,  // 2: queuebox.v1.ClaimResponse.messages:type_name -> queuebox.v1.ClaimedMessage
 	0,  // 3: queuebox.v1.ClaimResponse.empty_reason:type_name -> queuebox.v1.EmptyReason
-	30, // 4: queuebox.v1.ClaimResponse.server_time:type_name -> google.protobuf.Timestamp
-	30, // 5: queuebox.v1.RenewResponse.lease_expire_time:type_name -> google.protobuf.Timestamp
-	30, // 6: queuebox.v1.RenewResponse.server_time:type_name -> google.protobuf.Timestamp
+	27, // 4: queuebox.v1.ClaimResponse.server_time:type_name -> google.protobuf.Timestamp
+	27, // 5: queuebox.v1.RenewResponse.lease_expire_time:type_name -> google.protobuf.Timestamp
+	27, // 6: queuebox.v1.RenewResponse.server_time:type_name -> google.protobuf.Timestamp
 	6,  // 7: queuebox.v1.RenewResult.renewed:type_name -> queuebox.v1.RenewResponse
-	31, // 8: queuebox.v1.RenewResult.error:type_name -> queuebox.v1.ItemError
+	28, // 8: queuebox.v1.RenewResult.error:type_name -> queuebox.v1.ItemError
 	7,  // 9: queuebox.v1.BatchRenewRequest.items:type_name -> queuebox.v1.RenewItem
 	8,  // 10: queuebox.v1.BatchRenewResponse.results:type_name -> queuebox.v1.RenewResult
-	30, // 11: queuebox.v1.BatchRenewResponse.server_time:type_name -> google.protobuf.Timestamp
-	32, // 12: queuebox.v1.CompleteRequest.follow_ups:type_name -> queuebox.v1.EnqueueRequest
-	30, // 13: queuebox.v1.CompleteResponse.complete_time:type_name -> google.protobuf.Timestamp
-	30, // 14: queuebox.v1.CompleteResponse.server_time:type_name -> google.protobuf.Timestamp
+	27, // 11: queuebox.v1.BatchRenewResponse.server_time:type_name -> google.protobuf.Timestamp
+	29, // 12: queuebox.v1.CompleteRequest.follow_ups:type_name -> queuebox.v1.EnqueueRequest
+	27, // 13: queuebox.v1.CompleteResponse.complete_time:type_name -> google.protobuf.Timestamp
+	27, // 14: queuebox.v1.CompleteResponse.server_time:type_name -> google.protobuf.Timestamp
 	1,  // 15: queuebox.v1.RetryResponse.outcome:type_name -> queuebox.v1.SettleOutcome
-	30, // 16: queuebox.v1.RetryResponse.available_time:type_name -> google.protobuf.Timestamp
-	30, // 17: queuebox.v1.RetryResponse.server_time:type_name -> google.protobuf.Timestamp
-	30, // 18: queuebox.v1.DeadLetterResponse.server_time:type_name -> google.protobuf.Timestamp
+	27, // 16: queuebox.v1.RetryResponse.available_time:type_name -> google.protobuf.Timestamp
+	27, // 17: queuebox.v1.RetryResponse.server_time:type_name -> google.protobuf.Timestamp
+	27, // 18: queuebox.v1.DeadLetterResponse.server_time:type_name -> google.protobuf.Timestamp
 	1,  // 19: queuebox.v1.ReleaseResponse.outcome:type_name -> queuebox.v1.SettleOutcome
-	30, // 20: queuebox.v1.ReleaseResponse.available_time:type_name -> google.protobuf.Timestamp
-	30, // 21: queuebox.v1.ReleaseResponse.server_time:type_name -> google.protobuf.Timestamp
+	27, // 20: queuebox.v1.ReleaseResponse.available_time:type_name -> google.protobuf.Timestamp
+	27, // 21: queuebox.v1.ReleaseResponse.server_time:type_name -> google.protobuf.Timestamp
 	11, // 22: queuebox.v1.SettleItem.complete:type_name -> queuebox.v1.CompleteRequest
 	13, // 23: queuebox.v1.SettleItem.retry:type_name -> queuebox.v1.RetryRequest
 	15, // 24: queuebox.v1.SettleItem.dead_letter:type_name -> queuebox.v1.DeadLetterRequest
 	17, // 25: queuebox.v1.SettleItem.release:type_name -> queuebox.v1.ReleaseRequest
 	1,  // 26: queuebox.v1.SettleResult.outcome:type_name -> queuebox.v1.SettleOutcome
-	31, // 27: queuebox.v1.SettleResult.error:type_name -> queuebox.v1.ItemError
-	30, // 28: queuebox.v1.SettleResult.available_time:type_name -> google.protobuf.Timestamp
-	30, // 29: queuebox.v1.SettleResult.complete_time:type_name -> google.protobuf.Timestamp
+	28, // 27: queuebox.v1.SettleResult.error:type_name -> queuebox.v1.ItemError
+	27, // 28: queuebox.v1.SettleResult.available_time:type_name -> google.protobuf.Timestamp
+	27, // 29: queuebox.v1.SettleResult.complete_time:type_name -> google.protobuf.Timestamp
 	19, // 30: queuebox.v1.BatchSettleRequest.items:type_name -> queuebox.v1.SettleItem
 	20, // 31: queuebox.v1.BatchSettleResponse.results:type_name -> queuebox.v1.SettleResult
-	30, // 32: queuebox.v1.BatchSettleResponse.server_time:type_name -> google.protobuf.Timestamp
+	27, // 32: queuebox.v1.BatchSettleResponse.server_time:type_name -> google.protobuf.Timestamp
 	7,  // 33: queuebox.v1.HeartbeatRequest.renewals:type_name -> queuebox.v1.RenewItem
 	8,  // 34: queuebox.v1.HeartbeatResponse.results:type_name -> queuebox.v1.RenewResult
 	25, // 35: queuebox.v1.HeartbeatResponse.revocations:type_name -> queuebox.v1.Revocation
-	30, // 36: queuebox.v1.HeartbeatResponse.server_time:type_name -> google.protobuf.Timestamp
-	27, // 37: queuebox.v1.WorkRequest.start:type_name -> queuebox.v1.WorkStart
-	19, // 38: queuebox.v1.WorkRequest.settlements:type_name -> queuebox.v1.SettleItem
-	7,  // 39: queuebox.v1.WorkRequest.renewals:type_name -> queuebox.v1.RenewItem
-	3,  // 40: queuebox.v1.WorkResponse.deliveries:type_name -> queuebox.v1.ClaimedMessage
-	20, // 41: queuebox.v1.WorkResponse.settle_results:type_name -> queuebox.v1.SettleResult
-	8,  // 42: queuebox.v1.WorkResponse.renew_results:type_name -> queuebox.v1.RenewResult
-	25, // 43: queuebox.v1.WorkResponse.revocations:type_name -> queuebox.v1.Revocation
-	30, // 44: queuebox.v1.WorkResponse.server_time:type_name -> google.protobuf.Timestamp
-	2,  // 45: queuebox.v1.WorkerService.Claim:input_type -> queuebox.v1.ClaimRequest
-	5,  // 46: queuebox.v1.WorkerService.Renew:input_type -> queuebox.v1.RenewRequest
-	9,  // 47: queuebox.v1.WorkerService.BatchRenew:input_type -> queuebox.v1.BatchRenewRequest
-	11, // 48: queuebox.v1.WorkerService.Complete:input_type -> queuebox.v1.CompleteRequest
-	13, // 49: queuebox.v1.WorkerService.Retry:input_type -> queuebox.v1.RetryRequest
-	15, // 50: queuebox.v1.WorkerService.DeadLetter:input_type -> queuebox.v1.DeadLetterRequest
-	17, // 51: queuebox.v1.WorkerService.Release:input_type -> queuebox.v1.ReleaseRequest
-	21, // 52: queuebox.v1.WorkerService.BatchSettle:input_type -> queuebox.v1.BatchSettleRequest
-	23, // 53: queuebox.v1.WorkerService.Heartbeat:input_type -> queuebox.v1.HeartbeatRequest
-	26, // 54: queuebox.v1.WorkerService.Work:input_type -> queuebox.v1.WorkRequest
-	4,  // 55: queuebox.v1.WorkerService.Claim:output_type -> queuebox.v1.ClaimResponse
-	6,  // 56: queuebox.v1.WorkerService.Renew:output_type -> queuebox.v1.RenewResponse
-	10, // 57: queuebox.v1.WorkerService.BatchRenew:output_type -> queuebox.v1.BatchRenewResponse
-	12, // 58: queuebox.v1.WorkerService.Complete:output_type -> queuebox.v1.CompleteResponse
-	14, // 59: queuebox.v1.WorkerService.Retry:output_type -> queuebox.v1.RetryResponse
-	16, // 60: queuebox.v1.WorkerService.DeadLetter:output_type -> queuebox.v1.DeadLetterResponse
-	18, // 61: queuebox.v1.WorkerService.Release:output_type -> queuebox.v1.ReleaseResponse
-	22, // 62: queuebox.v1.WorkerService.BatchSettle:output_type -> queuebox.v1.BatchSettleResponse
-	24, // 63: queuebox.v1.WorkerService.Heartbeat:output_type -> queuebox.v1.HeartbeatResponse
-	28, // 64: queuebox.v1.WorkerService.Work:output_type -> queuebox.v1.WorkResponse
-	55, // [55:65] is the sub-list for method output_type
-	45, // [45:55] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	27, // 36: queuebox.v1.HeartbeatResponse.server_time:type_name -> google.protobuf.Timestamp
+	2,  // 37: queuebox.v1.WorkerService.Claim:input_type -> queuebox.v1.ClaimRequest
+	5,  // 38: queuebox.v1.WorkerService.Renew:input_type -> queuebox.v1.RenewRequest
+	9,  // 39: queuebox.v1.WorkerService.BatchRenew:input_type -> queuebox.v1.BatchRenewRequest
+	11, // 40: queuebox.v1.WorkerService.Complete:input_type -> queuebox.v1.CompleteRequest
+	13, // 41: queuebox.v1.WorkerService.Retry:input_type -> queuebox.v1.RetryRequest
+	15, // 42: queuebox.v1.WorkerService.DeadLetter:input_type -> queuebox.v1.DeadLetterRequest
+	17, // 43: queuebox.v1.WorkerService.Release:input_type -> queuebox.v1.ReleaseRequest
+	21, // 44: queuebox.v1.WorkerService.BatchSettle:input_type -> queuebox.v1.BatchSettleRequest
+	23, // 45: queuebox.v1.WorkerService.Heartbeat:input_type -> queuebox.v1.HeartbeatRequest
+	4,  // 46: queuebox.v1.WorkerService.Claim:output_type -> queuebox.v1.ClaimResponse
+	6,  // 47: queuebox.v1.WorkerService.Renew:output_type -> queuebox.v1.RenewResponse
+	10, // 48: queuebox.v1.WorkerService.BatchRenew:output_type -> queuebox.v1.BatchRenewResponse
+	12, // 49: queuebox.v1.WorkerService.Complete:output_type -> queuebox.v1.CompleteResponse
+	14, // 50: queuebox.v1.WorkerService.Retry:output_type -> queuebox.v1.RetryResponse
+	16, // 51: queuebox.v1.WorkerService.DeadLetter:output_type -> queuebox.v1.DeadLetterResponse
+	18, // 52: queuebox.v1.WorkerService.Release:output_type -> queuebox.v1.ReleaseResponse
+	22, // 53: queuebox.v1.WorkerService.BatchSettle:output_type -> queuebox.v1.BatchSettleResponse
+	24, // 54: queuebox.v1.WorkerService.Heartbeat:output_type -> queuebox.v1.HeartbeatResponse
+	46, // [46:55] is the sub-list for method output_type
+	37, // [37:46] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_worker_service_proto_init() }
@@ -2851,7 +2515,7 @@ func file_queuebox_v1_worker_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_worker_service_proto_rawDesc), len(file_queuebox_v1_worker_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   27,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -8,6 +8,7 @@ package queueboxv1
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -28,7 +29,6 @@ const (
 	WorkerService_Release_FullMethodName     = "/queuebox.v1.WorkerService/Release"
 	WorkerService_BatchSettle_FullMethodName = "/queuebox.v1.WorkerService/BatchSettle"
 	WorkerService_Heartbeat_FullMethodName   = "/queuebox.v1.WorkerService/Heartbeat"
-	WorkerService_Work_FullMethodName        = "/queuebox.v1.WorkerService/Work"
 )
 
 // WorkerServiceClient is the client API for WorkerService service.
@@ -39,7 +39,11 @@ const (
 //
 // To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
 // same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
-// CLAIM_LOST and change nothing.
+// CLAIM_LOST and change nothing. If the message or its queue was deleted, they fail with
+// MESSAGE_NOT_FOUND, which also ends the claim.
+//
+// A failed call reports its reason in google.rpc.ErrorInfo, and as text in the trailer
+// "queuebox-reason".
 type WorkerServiceClient interface {
 	// Claim leases up to max_messages messages, waiting up to wait_ms for the first. It is safe to
 	// retry if claim_id is set. A paused or unknown queue gives an empty response, not an error.
@@ -61,13 +65,11 @@ type WorkerServiceClient interface {
 	BatchSettle(ctx context.Context, in *BatchSettleRequest, opts ...grpc.CallOption) (*BatchSettleResponse, error)
 	// Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
 	// and cancellation requests, and to warn that it is about to close the stream (draining). Closing
-	// the stream does not affect any lease.
+	// the stream does not affect any lease, unless release_on_close was set.
+	//
+	// The server sends its response headers when the stream opens, so a client may wait for them before
+	// it sends. Requests are processed one at a time, in order.
 	Heartbeat(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[HeartbeatRequest, HeartbeatResponse], error)
-	// Work delivers messages as they become claimable, up to the number that the worker has requested
-	// (its credit). The stream also accepts settlements and renewals, and survives a database outage
-	// of up to 30 seconds. To finish, close the sending side of the stream (a half-close). The server
-	// then stops delivering and responds to the requests already sent.
-	Work(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WorkRequest, WorkResponse], error)
 }
 
 type workerServiceClient struct {
@@ -171,19 +173,6 @@ func (c *workerServiceClient) Heartbeat(ctx context.Context, opts ...grpc.CallOp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type WorkerService_HeartbeatClient = grpc.BidiStreamingClient[HeartbeatRequest, HeartbeatResponse]
 
-func (c *workerServiceClient) Work(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WorkRequest, WorkResponse], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &WorkerService_ServiceDesc.Streams[1], WorkerService_Work_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[WorkRequest, WorkResponse]{ClientStream: stream}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type WorkerService_WorkClient = grpc.BidiStreamingClient[WorkRequest, WorkResponse]
-
 // WorkerServiceServer is the server API for WorkerService service.
 // All implementations must embed UnimplementedWorkerServiceServer
 // for forward compatibility.
@@ -192,7 +181,11 @@ type WorkerService_WorkClient = grpc.BidiStreamingClient[WorkRequest, WorkRespon
 //
 // To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
 // same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
-// CLAIM_LOST and change nothing.
+// CLAIM_LOST and change nothing. If the message or its queue was deleted, they fail with
+// MESSAGE_NOT_FOUND, which also ends the claim.
+//
+// A failed call reports its reason in google.rpc.ErrorInfo, and as text in the trailer
+// "queuebox-reason".
 type WorkerServiceServer interface {
 	// Claim leases up to max_messages messages, waiting up to wait_ms for the first. It is safe to
 	// retry if claim_id is set. A paused or unknown queue gives an empty response, not an error.
@@ -214,13 +207,11 @@ type WorkerServiceServer interface {
 	BatchSettle(context.Context, *BatchSettleRequest) (*BatchSettleResponse, error)
 	// Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
 	// and cancellation requests, and to warn that it is about to close the stream (draining). Closing
-	// the stream does not affect any lease.
+	// the stream does not affect any lease, unless release_on_close was set.
+	//
+	// The server sends its response headers when the stream opens, so a client may wait for them before
+	// it sends. Requests are processed one at a time, in order.
 	Heartbeat(grpc.BidiStreamingServer[HeartbeatRequest, HeartbeatResponse]) error
-	// Work delivers messages as they become claimable, up to the number that the worker has requested
-	// (its credit). The stream also accepts settlements and renewals, and survives a database outage
-	// of up to 30 seconds. To finish, close the sending side of the stream (a half-close). The server
-	// then stops delivering and responds to the requests already sent.
-	Work(grpc.BidiStreamingServer[WorkRequest, WorkResponse]) error
 	mustEmbedUnimplementedWorkerServiceServer()
 }
 
@@ -257,9 +248,6 @@ func (UnimplementedWorkerServiceServer) BatchSettle(context.Context, *BatchSettl
 }
 func (UnimplementedWorkerServiceServer) Heartbeat(grpc.BidiStreamingServer[HeartbeatRequest, HeartbeatResponse]) error {
 	return status.Error(codes.Unimplemented, "method Heartbeat not implemented")
-}
-func (UnimplementedWorkerServiceServer) Work(grpc.BidiStreamingServer[WorkRequest, WorkResponse]) error {
-	return status.Error(codes.Unimplemented, "method Work not implemented")
 }
 func (UnimplementedWorkerServiceServer) mustEmbedUnimplementedWorkerServiceServer() {}
 func (UnimplementedWorkerServiceServer) testEmbeddedByValue()                       {}
@@ -433,13 +421,6 @@ func _WorkerService_Heartbeat_Handler(srv interface{}, stream grpc.ServerStream)
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type WorkerService_HeartbeatServer = grpc.BidiStreamingServer[HeartbeatRequest, HeartbeatResponse]
 
-func _WorkerService_Work_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(WorkerServiceServer).Work(&grpc.GenericServerStream[WorkRequest, WorkResponse]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type WorkerService_WorkServer = grpc.BidiStreamingServer[WorkRequest, WorkResponse]
-
 // WorkerService_ServiceDesc is the grpc.ServiceDesc for WorkerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -484,12 +465,6 @@ var WorkerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Heartbeat",
 			Handler:       _WorkerService_Heartbeat_Handler,
-			ServerStreams: true,
-			ClientStreams: true,
-		},
-		{
-			StreamName:    "Work",
-			Handler:       _WorkerService_Work_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},

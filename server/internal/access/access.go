@@ -36,7 +36,6 @@ const (
 	ActClaim
 	ActRenew
 	ActSettle
-	ActWork
 	ActHeartbeat
 	actWhoAmI
 	ActGetServerInfo
@@ -103,7 +102,6 @@ var rules = [...]struct {
 	ActClaim:             {"Claim", gate.General, []auth.Role{auth.Worker}},
 	ActRenew:             {"Renew", gate.Lease, []auth.Role{auth.Worker}},
 	ActSettle:            {"Settle", gate.Lease, []auth.Role{auth.Worker}},
-	ActWork:              {"Work", gate.Lease, []auth.Role{auth.Worker}},
 	ActHeartbeat:         {"Heartbeat", gate.Lease, []auth.Role{auth.Worker}},
 	actWhoAmI:            {"WhoAmI", gate.General, nil}, // needs no role
 	ActGetServerInfo:     {"GetServerInfo", gate.General, []auth.Role{auth.Producer, auth.Worker, auth.Observer}},

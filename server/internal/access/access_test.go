@@ -3,7 +3,6 @@ package access_test
 import (
 	"context"
 	"encoding/hex"
-	"fmt"
 	"reflect"
 	"testing"
 	"time"
@@ -21,12 +20,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
-
-// openPipeAs is like openPipe, for the given caller.
-func openPipeAs[R any](t *testing.T, c access.Caller, run func(context.Context, access.Caller, broker.Stream[R]) error) *replicatest.Pipe[R] {
-	t.Helper()
-	return replicatest.OpenPipe(t, func(ctx context.Context, _ access.Caller, s broker.Stream[R]) error { return run(ctx, c, s) })
-}
 
 // startClaim starts a claim request that waits on queue "q", and returns a channel for its error.
 func startClaim(ctx context.Context, h *replicatest.Replica, c access.Caller) <-chan error {
@@ -60,7 +53,7 @@ func TestA5AccessControlFailsClosed(t *testing.T) {
 	_ = replicatest.RequireReason(t, err, api.ReasonUnauthenticated)
 	_, err = h.Info(ctx, access.Caller{})
 	_ = replicatest.RequireReason(t, err, api.ReasonUnauthenticated)
-	_ = replicatest.RequireReason(t, h.Work(ctx, access.Caller{}, nil), api.ReasonUnauthenticated)
+	_ = replicatest.RequireReason(t, h.Heartbeat(ctx, access.Caller{}, nil), api.ReasonUnauthenticated)
 	_, err = h.Info(ctx, h.Principal("no grants"))
 	_ = replicatest.RequireReason(t, err, api.ReasonPermissionDenied)
 	_, err = h.Enqueue(ctx, h.Principal("no grants"), nil)
@@ -91,37 +84,26 @@ func TestA5EachItemIsAuthorized(t *testing.T) {
 	before, err := h.GetMessage(ctx, access.Caller{}, admin.GetRequest{Target: api.Target{Queue: "other", MessageID: stolen.MessageID}, IncludePayload: true})
 	require.NoError(t, err)
 
-	work := openPipeAs(t, c, h.Work)
-	work.Requests <- &broker.WorkRequest{Start: &broker.WorkStart{Queue: "q"}}
-	for _, settle := range []func([]broker.Settlement) []broker.Settled{
-		func(ss []broker.Settlement) []broker.Settled {
-			res, err := h.Settle(ctx, c, ss)
-			require.NoError(t, err)
-			return res.Items
-		},
-		func(ss []broker.Settlement) []broker.Settled {
-			return work.RoundTrip(&broker.WorkRequest{Sequence: 1, Settlements: ss}).Settled
-		},
-	} {
-		h.Add(1)
-		m, forged := h.Take(), claimed.Messages[0]
-		forged.Message.Ref.QueueID = m.Message.Ref.QueueID
-		items := settle([]broker.Settlement{
-			{Queue: "other", Claim: stolen, Action: storage.ActionComplete},
-			replicatest.Complete(claimed.Messages[0]),
-			replicatest.Complete(forged),
-			replicatest.Complete(m, storage.NewMessage{Queue: "next"}, storage.NewMessage{Queue: "q"}), // a worker is not a producer
-			replicatest.Complete(m, storage.NewMessage{Queue: "missing"}),
-			replicatest.Complete(m, storage.NewMessage{Queue: "next"}),
-		})
-		for i, want := range []api.Reason{api.ReasonPermissionDenied, api.ReasonMessageNotFound, api.ReasonMessageNotFound, api.ReasonPermissionDenied, api.ReasonPermissionDenied} {
-			_ = replicatest.RequireReason(t, items[i].Err, want)
-		}
-		require.Contains(t, api.AsError(items[3].Err).Field, "[3].complete.follow_ups[1].queue")
-		require.NoError(t, items[5].Err)
-		require.Equal(t, storage.ItemApplied, items[5].Status)
+	h.Add(1)
+	m, forged := h.Take(), claimed.Messages[0]
+	forged.Message.Ref.QueueID = m.Message.Ref.QueueID
+	res, err := h.Settle(ctx, c, []broker.Settlement{
+		{Queue: "other", Claim: stolen, Action: storage.ActionComplete},
+		replicatest.Complete(claimed.Messages[0]),
+		replicatest.Complete(forged),
+		replicatest.Complete(m, storage.NewMessage{Queue: "next"}, storage.NewMessage{Queue: "q"}), // a worker is not a producer
+		replicatest.Complete(m, storage.NewMessage{Queue: "missing"}),
+		replicatest.Complete(m, storage.NewMessage{Queue: "next"}),
+	})
+	require.NoError(t, err)
+	items := res.Items
+	for i, want := range []api.Reason{api.ReasonPermissionDenied, api.ReasonMessageNotFound, api.ReasonMessageNotFound, api.ReasonPermissionDenied, api.ReasonPermissionDenied} {
+		_ = replicatest.RequireReason(t, items[i].Err, want)
 	}
-	heartbeat := openPipeAs(t, c, h.Heartbeat)
+	require.Contains(t, api.AsError(items[3].Err).Field, "[3].complete.follow_ups[1].queue")
+	require.NoError(t, items[5].Err)
+	require.Equal(t, storage.ItemApplied, items[5].Status)
+	heartbeat := h.OpenPipe(c)
 	for i, queue := range []string{"q", "other"} {
 		resp := heartbeat.RoundTrip(&broker.HeartbeatRequest{Sequence: 1, Queue: queue, Renewals: []broker.Renewal{{Claim: stolen}}})
 		_ = replicatest.RequireReason(t, resp.Renewed.Items[0].Err, []api.Reason{api.ReasonMessageNotFound, api.ReasonPermissionDenied}[i])
@@ -199,21 +181,20 @@ func TestA8RevocationEndsCallsAndKeepsLeases(t *testing.T) {
 	defer revoke()
 	c.Principal.Revoked = revoked
 	h.Add(1)
-	work, heartbeat := openPipeAs(t, c, h.Work), openPipeAs(t, c, h.Heartbeat)
-	m := work.RoundTrip(&broker.WorkRequest{Start: &broker.WorkStart{Queue: "q", ReleaseOnClose: true}, Credit: 2}).Deliveries.Messages[0]
-	heartbeat.RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
+	m := h.Take()
+	heartbeat := h.OpenHeartbeat(c, m)
 	claim := startClaim(t.Context(), h, c)
-	h.Eventually("the stream and the claim are waiting", func() bool { return h.WaitingClaims() == 2 })
+	h.Eventually("the claim is waiting", func() bool { return h.WaitingClaims() == 1 })
 	before := h.Snapshot()
 
 	revoke()
-	for _, done := range []<-chan error{work.Result, heartbeat.Result, claim} {
+	for _, done := range []<-chan error{heartbeat.Result, claim} {
 		require.Equal(t, "REVOKED", requireEnds(t, done, api.ReasonUnauthenticated).Metadata["cause"])
 	}
 	_, _, err := h.SettleOne(t.Context(), c, replicatest.Complete(m))
 	_ = replicatest.RequireReason(t, err, api.ReasonUnauthenticated)
 	require.Equal(t, before, h.Snapshot())
-	require.Equal(t, 4, int(h.Scrape()["audit_events_total unauthenticated"]))
+	require.Equal(t, 3, int(h.Scrape()["audit_events_total unauthenticated"]))
 }
 
 // On a slow machine the credential expires before the calls start. The outcome is the same.
@@ -221,7 +202,7 @@ func TestA8ExpiryEndsCalls(t *testing.T) {
 	h := replicatest.New(t, replicatest.LongWaits)
 	c := h.Principal("w", "worker:q")
 	c.Principal.Expires = time.Now().Add(100 * time.Millisecond)
-	for _, done := range []<-chan error{openPipeAs(t, c, h.Work).Result, openPipeAs(t, c, h.Heartbeat).Result, startClaim(t.Context(), h, c)} {
+	for _, done := range []<-chan error{h.OpenPipe(c).Result, startClaim(t.Context(), h, c)} {
 		require.Equal(t, "EXPIRED", requireEnds(t, done, api.ReasonUnauthenticated).Metadata["cause"])
 	}
 	_, err := h.Info(t.Context(), c)
@@ -229,26 +210,15 @@ func TestA8ExpiryEndsCalls(t *testing.T) {
 }
 
 func TestA8MessageClaimedDuringRevocationIsRefunded(t *testing.T) {
-	for _, stream := range []bool{false, true} {
-		t.Run(fmt.Sprintf("stream=%t", stream), func(t *testing.T) {
-			h := replicatest.New(t, replicatest.LongWaits)
-			h.Add(1)
-			c := h.Principal("w", "worker:q")
-			revoked, revoke := context.WithCancel(t.Context())
-			c.Principal.Revoked = revoked
-			h.Store.Inject(faults.Claim, faults.Fault{OnCall: revoke})
-			if stream {
-				work := openPipeAs(t, c, h.Work)
-				work.Requests <- &broker.WorkRequest{Start: &broker.WorkStart{Queue: "q"}, Credit: 1}
-				_ = requireEnds(t, work.Result, api.ReasonUnauthenticated)
-				require.Zero(t, work.Sends.Load())
-			} else {
-				_, err := h.Claim(t.Context(), c, broker.ClaimRequest{Queue: "q"})
-				_ = replicatest.RequireReason(t, err, api.ReasonUnauthenticated)
-			}
-			require.EqualValues(t, 1, h.Take().Message.Attempt)
-		})
-	}
+	h := replicatest.New(t, replicatest.LongWaits)
+	h.Add(1)
+	c := h.Principal("w", "worker:q")
+	revoked, revoke := context.WithCancel(t.Context())
+	c.Principal.Revoked = revoked
+	h.Store.Inject(faults.Claim, faults.Fault{OnCall: revoke})
+	_, err := h.Claim(t.Context(), c, broker.ClaimRequest{Queue: "q"})
+	_ = replicatest.RequireReason(t, err, api.ReasonUnauthenticated)
+	require.EqualValues(t, 1, h.Take().Message.Attempt)
 }
 
 func TestA8RevocationStopsPurge(t *testing.T) {

@@ -27,7 +27,6 @@ func TestIncomparableFairnessKeyIsRejected(t *testing.T) {
 		_ = replicatest.RequireReason(t, err, api.ReasonInvalidArgument)
 		_, err = h.Settle(ctx, c, []broker.Settlement{replicatest.Complete(m)})
 		_ = replicatest.RequireReason(t, err, api.ReasonInvalidArgument)
-		_ = replicatest.RequireReason(t, h.Work(ctx, c, nil), api.ReasonInvalidArgument)
 		_ = replicatest.RequireReason(t, h.Heartbeat(ctx, c, nil), api.ReasonInvalidArgument)
 	}
 }

@@ -8,7 +8,6 @@ import (
 
 const (
 	MinLeaseRate        = minLeaseRate
-	DeliveryBudget      = deliveryBudget
 	StreamRequestBudget = streamRequestBudget
 )
 

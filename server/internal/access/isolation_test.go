@@ -260,11 +260,11 @@ func TestA15WaitersAndStreamsLeaveRoomForOthers(t *testing.T) {
 	})
 	h.requireRefused(errs, 4, api.ReasonTooManyWaiters, "waiters")
 	for i := range 2 {
-		openPipeAs(t, access.Caller{Principal: h.a.Principal, FairnessKey: i}, h.Heartbeat).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
+		h.OpenPipe(access.Caller{Principal: h.a.Principal, FairnessKey: i}).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
 	}
-	h.requireRefused(openPipeAs(t, h.a, h.Heartbeat).Result, 1, api.ReasonPrincipalLimit, "streams")
+	h.requireRefused(h.OpenPipe(h.a).Result, 1, api.ReasonPrincipalLimit, "streams")
 	h.requireOtherWorks()
-	openPipeAs(t, h.b, h.Heartbeat).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
+	h.OpenPipe(h.b).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
 }
 
 func TestA15ConfiguredLimitOverridesTheShareOfWaiters(t *testing.T) {
@@ -274,7 +274,6 @@ func TestA15ConfiguredLimitOverridesTheShareOfWaiters(t *testing.T) {
 	}{
 		"own limit":     {own: auth.Limits{Waiters: 7}, want: 7},
 		"default limit": {defaults: auth.Limits{Waiters: 6}, want: 6},
-		"streams":       {own: auth.Limits{Streams: 6}, want: 6},
 		"no limit":      {own: auth.Limits{Waiters: auth.Unlimited}, want: 8},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -297,15 +296,15 @@ func TestA15StreamMemoryLeavesRoomForOthers(t *testing.T) {
 	}
 	// The streams of "a" never read their responses.
 	for i := range 4 {
-		p := openPipeAs(t, access.Caller{Principal: h.a.Principal, FairnessKey: i}, h.Heartbeat)
+		p := h.OpenPipe(access.Caller{Principal: h.a.Principal, FairnessKey: i})
 		p.Requests <- large("a")
 		h.Eventually("the response is waiting", func() bool { return p.Sends.Load() == 1 })
 	}
-	over := openPipeAs(t, h.a, h.Heartbeat)
+	over := h.OpenPipe(h.a)
 	over.Requests <- large("a")
 	h.requireRefused(over.Result, 1, api.ReasonTooManyWaiters, "stream_memory")
 	h.requireOtherWorks()
-	require.Len(t, openPipeAs(t, h.b, h.Heartbeat).RoundTrip(large("b")).Renewed.Items, api.MaxBatchItems)
+	require.Len(t, h.OpenPipe(h.b).RoundTrip(large("b")).Renewed.Items, api.MaxBatchItems)
 }
 
 // The calls of "a" wait for real locks, so each of them occupies one of the pool's connections.

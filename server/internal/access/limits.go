@@ -25,9 +25,8 @@ type Budget int
 
 // The budgets of a principal.
 const (
-	// These budgets refill at the principal's rate.
+	// CallBudget refills at the principal's rate.
 	CallBudget Budget = iota
-	deliveryBudget
 	// These budgets refill at leaseRateFactor times the principal's rate, or at minLeaseRate tokens
 	// per second if that is higher.
 	RenewBudget
@@ -189,18 +188,17 @@ func (l *principalLimits) release(p *auth.Principal, kind Slot) {
 }
 
 // WaiterAllowance returns how many waiting calls the operator has allowed the principal of ctx, which
-// overrides its share of them (A15). A Work stream waits like a call, so the principal's own limit on
-// streams counts too.
+// overrides its share of them (A15).
 func (ac *Control) WaiterAllowance(ctx context.Context) int64 {
 	p := gate.From(ctx).Principal
 	if p == nil {
 		return 0
 	}
 	waiters := cmp.Or(p.Limits.Waiters, ac.limits.defaults.Waiters)
-	if waiters == auth.Unlimited || p.Limits.Streams == auth.Unlimited {
+	if waiters == auth.Unlimited {
 		return math.MaxInt64
 	}
-	return int64(min(waiters, math.MaxInt32)) + int64(min(p.Limits.Streams, math.MaxInt32))
+	return int64(waiters)
 }
 
 // OverShare records that the operation of ctx was refused because its principal holds its share of
@@ -255,11 +253,6 @@ func (ac *Control) OverQuota(ctx context.Context, c *Caller, queue string, err e
 
 // AllowCall counts one call toward p's rate limit, and returns an error if it exceeds the limit.
 func (ac *Control) AllowCall(p *auth.Principal) *api.Error { return ac.limits.allow(p, CallBudget) }
-
-// ThrottleDelivery blocks until p's rate limit allows another delivery on a stream, or ctx ends.
-func (ac *Control) ThrottleDelivery(ctx context.Context, p *auth.Principal) {
-	ac.limits.wait(ctx, p, deliveryBudget)
-}
 
 // ThrottleStreamRequest blocks until p's rate limit allows another request on a stream, or ctx ends.
 func (ac *Control) ThrottleStreamRequest(ctx context.Context, p *auth.Principal) {

@@ -44,20 +44,12 @@ func TestA10ThrottledWorkerKeepsItsLeases(t *testing.T) {
 	}
 }
 
-func TestA10ThrottledStreamPausesOnlyDeliveries(t *testing.T) {
+func TestA10StreamRequestsHaveTheirOwnBudget(t *testing.T) {
 	h := limited(t, auth.Limits{Rate: 1e-6})
-	h.Add(3)
+	h.Add(1)
 	c := h.Principal("w", "worker:q")
-	work := openPipeAs(t, c, h.Work)
-	m := work.RoundTrip(&broker.WorkRequest{Start: &broker.WorkStart{Queue: "q"}, Credit: 1}).Deliveries.Messages[0]
-	work.RoundTrip(&broker.WorkRequest{Credit: 1})
-	h.Eventually("the stream waits for a token", func() bool { return h.Access.Tokens(c.Principal, access.DeliveryBudget) < 0 })
-
-	resp := work.RoundTrip(&broker.WorkRequest{Sequence: 1, Credit: 1, Renewals: []broker.Renewal{{Claim: api.RefOf(m)}}, Settlements: []broker.Settlement{replicatest.Complete(m)}})
-	require.NoError(t, resp.Renewed.Items[0].Err)
-	require.NoError(t, resp.Settled[0].Err)
-	require.Equal(t, access.MinLeaseRate-3, h.Access.Tokens(c.Principal, access.StreamRequestBudget))
-	require.EqualValues(t, 1, h.Take().Message.Attempt, "the third message is available to other workers")
+	h.OpenHeartbeat(c, h.Take()).RoundTrip(&broker.HeartbeatRequest{Sequence: 2})
+	require.Equal(t, access.MinLeaseRate-2, h.Access.Tokens(c.Principal, access.StreamRequestBudget))
 }
 
 func TestA10WaitersAndStreams(t *testing.T) {
@@ -66,14 +58,14 @@ func TestA10WaitersAndStreams(t *testing.T) {
 	larger.Principal.Limits = auth.Limits{Waiters: 2, Streams: 2}
 	for range 2 {
 		startClaim(t.Context(), h, larger)
-		openPipeAs(t, larger, h.Heartbeat).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
+		h.OpenPipe(larger).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
 	}
 	for range 2 { // the second round needs the slots that the first released
 		ctx, cancel := context.WithCancel(t.Context())
-		claim, heartbeat := startClaim(ctx, h, c), openPipeAs(t, c, h.Heartbeat)
+		claim, heartbeat := startClaim(ctx, h, c), h.OpenPipe(c)
 		h.Eventually("the calls have started", func() bool { return h.WaitingClaims() == 3 && heartbeat.Recvs.Load() == 1 })
 		require.Equal(t, "waiters", requireEnds(t, startClaim(ctx, h, c), api.ReasonPrincipalLimit).Metadata["limit"])
-		require.Equal(t, "streams", requireEnds(t, openPipeAs(t, c, h.Work).Result, api.ReasonPrincipalLimit).Metadata["limit"])
+		require.Equal(t, "streams", requireEnds(t, h.OpenPipe(c).Result, api.ReasonPrincipalLimit).Metadata["limit"])
 		_, err := h.Claim(ctx, c, broker.ClaimRequest{Queue: "q"})
 		require.NoError(t, err, "a claim without a wait needs no slot")
 		cancel()

@@ -72,9 +72,8 @@ type Broker struct {
 	// same ordering key (C17).
 	blocked *store.Cache[int64, bool]
 
-	memory            *streamMemory
-	sendTimeout       time.Duration
-	claimRetryTimeout time.Duration
+	memory      *streamMemory
+	sendTimeout time.Duration
 
 	// draining is closed by Drain.
 	draining  chan struct{}
@@ -84,22 +83,21 @@ type Broker struct {
 // New returns a Broker without querying the database. The caller must call [Broker.Run].
 func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, m *telemetry.Metrics, rec *telemetry.Recorder, t *telemetry.Tracer) *Broker {
 	b := &Broker{
-		Workers:           presence.NewExchange(db, cfg.Replica, cfg.Now),
-		cfg:               cfg,
-		log:               cfg.Logger,
-		now:               cfg.Now,
-		db:                db,
-		access:            ac,
-		catalog:           cat,
-		metrics:           m,
-		recorder:          rec,
-		tracer:            t,
-		unhandled:         unhandled.NewPlanner(db),
-		blocked:           store.NewCache(cfg.Now, blockedTTL, blockedTimeout, db.Blocked),
-		memory:            newStreamMemory(cfg.MaxStreamBytes, m.StreamBytes),
-		sendTimeout:       sendTimeout,
-		claimRetryTimeout: claimRetryTimeout,
-		draining:          make(chan struct{}),
+		Workers:     presence.NewExchange(db, cfg.Replica, cfg.Now),
+		cfg:         cfg,
+		log:         cfg.Logger,
+		now:         cfg.Now,
+		db:          db,
+		access:      ac,
+		catalog:     cat,
+		metrics:     m,
+		recorder:    rec,
+		tracer:      t,
+		unhandled:   unhandled.NewPlanner(db),
+		blocked:     store.NewCache(cfg.Now, blockedTTL, blockedTimeout, db.Blocked),
+		memory:      newStreamMemory(cfg.MaxStreamBytes, m.StreamBytes),
+		sendTimeout: sendTimeout,
+		draining:    make(chan struct{}),
 	}
 	b.leases = lease.New(lease.Config{Now: b.now, CheckClaims: db.CheckClaims, StatementTimeout: store.StatementTimeout, Logger: b.log})
 	b.dispatch = b.newDispatcher()

@@ -122,7 +122,8 @@ func TestT6RejectedCompletionKeepsClaimWatched(t *testing.T) {
 	h := replicatest.New(t)
 	_, err := h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{Queue: "q", IdempotencyKey: "k"})
 	require.NoError(t, err)
-	m := h.OpenWork().RoundTrip(&broker.WorkRequest{Credit: 1}).Deliveries.Messages[0]
+	m := h.Take()
+	h.OpenHeartbeat(access.Caller{}, m)
 	_ = replicatest.RequireReason(t, h.Apply(replicatest.Complete(m, storage.NewMessage{Queue: "q", IdempotencyKey: "k", Priority: 1})), api.ReasonIdempotencyKeyReused)
 	require.Equal(t, 1, h.WatchedClaims())
 	require.NoError(t, h.Apply(replicatest.Complete(m)))

@@ -7,11 +7,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-const (
-	HeartbeatQueue        = heartbeatQueue
-	MaxConcurrentRequests = maxConcurrentRequests
-	SmallRequest          = smallRequest
-)
+const HeartbeatQueue = heartbeatQueue
 
 func (b *Broker) WatchedClaims() int { return b.leases.Watched() }
 
@@ -19,17 +15,10 @@ func (b *Broker) AwaitedMessages() int { return len(b.finishes.byRef) }
 
 func (b *Broker) SetSendTimeout(d time.Duration) { b.sendTimeout = d }
 
-// SwapClaimRetryTimeout sets the timeout and returns the previous one.
-func (b *Broker) SwapClaimRetryTimeout(d time.Duration) time.Duration {
-	previous := b.claimRetryTimeout
-	b.claimRetryTimeout = d
-	return previous
-}
-
 // HoldStreamMemory takes n bytes of stream memory for another connection.
 func (b *Broker) HoldStreamMemory(n int64) (release func()) {
 	other := b.memory.open("", "other")
-	other.acquire(n)
+	_ = other.admit(n) // any size is admitted while no memory is in use
 	return other.close
 }
 

@@ -216,7 +216,7 @@ func TestCP1WaitReturnsProgressFromAStream(t *testing.T) {
 		}()
 		synctest.Wait()
 		renewal := broker.Renewal{Claim: claim, Checkpoint: storage.Checkpoint{Progress: "half", HasProgress: true}}
-		resp := replicatest.OpenPipe(t, h.Heartbeat).RoundTrip(&broker.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []broker.Renewal{renewal}})
+		resp := h.OpenPipe(access.Caller{}).RoundTrip(&broker.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []broker.Renewal{renewal}})
 		require.NoError(t, resp.Renewed.Items[0].Err)
 		require.Equal(t, "half", (<-done).Progress)
 	})

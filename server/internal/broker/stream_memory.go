@@ -8,21 +8,21 @@ import (
 
 	"github.com/queuebox/queuebox/internal/share"
 	"github.com/queuebox/queuebox/server/internal/api"
-	"github.com/queuebox/queuebox/storage"
 )
 
 const (
-	// Estimated memory overhead in bytes: itemOverhead for each renewal, settlement or delivery,
-	// and requestOverhead for each request in progress.
+	// Estimated memory overhead in bytes: itemOverhead for each renewal, and requestOverhead for
+	// each request in progress.
 	itemOverhead, requestOverhead = 1 << 10, 4 << 10
 	// smallRequest is the size in bytes up to which a request is accepted even at the memory limit.
 	// The transport buffers about this much per stream anyway.
 	smallRequest = 256 << 10
 )
 
-// streamMemory limits the memory held by the pending requests and deliveries of all streams.
+// streamMemory limits the memory held by the pending requests of all streams. With its
+// checkpoints, one request can have 16 MiB.
 //
-// When usage reaches half the limit, streams stop reading requests and claiming messages, which
+// When usage reaches half the limit, streams stop reading requests, which
 // applies backpressure to workers. (See [streamAccount.wait] for an exception.) The other half is
 // reserved for streams already blocked in Recv, whose next request has an unknown size. If such a
 // request is larger than smallRequest and does not fit in the remaining memory, it is rejected and
@@ -73,20 +73,13 @@ func (a *streamAccount) shareLocked() (used, limit int64) {
 	return used, max(used+share.Room(a.key.owner, used, m.limit-m.used), m.limit/16)
 }
 
-// wait blocks until usage is below the backpressure thresholds (see [streamMemory]) or ctx ends. If
-// the streams with this account's FairnessKey hold no memory, it blocks only while usage is at the
-// full limit. This exception keeps stalled clients from pausing healthy ones.
-func (a *streamAccount) wait(ctx context.Context) error { return a.waitForRoom(ctx, false) }
-
-// waitToRead is like wait, but never blocks if the streams with this account's FairnessKey hold no
-// memory. The stream's next request may renew leases, so other clients must not be able to delay
-// it.
-func (a *streamAccount) waitToRead(ctx context.Context) error { return a.waitForRoom(ctx, true) }
-
-func (a *streamAccount) waitForRoom(ctx context.Context, overdraw bool) error {
+// wait blocks until usage is below the backpressure thresholds (see [streamMemory]) or ctx ends. It
+// never blocks if the streams with this account's FairnessKey hold no memory, so that other clients
+// cannot delay their renewals.
+func (a *streamAccount) wait(ctx context.Context) error {
 	for m := a.pool; ; {
 		m.mu.Lock()
-		if used, limit := a.shareLocked(); a.hasRoomLocked() || m.byKey[a.key] == 0 && (overdraw || used < limit) {
+		if a.hasRoomLocked() || m.byKey[a.key] == 0 {
 			m.mu.Unlock()
 			return nil
 		}
@@ -125,16 +118,10 @@ func (a *streamAccount) admit(n int64) error {
 	return nil
 }
 
-func (a *streamAccount) acquire(n int64) {
+func (a *streamAccount) release(n int64) {
 	a.pool.mu.Lock()
 	defer a.pool.mu.Unlock()
-	a.addLocked(n)
-}
-
-func (a *streamAccount) release(n int64) {
-	if n != 0 {
-		a.acquire(-n)
-	}
+	a.addLocked(-n)
 }
 
 // close releases all of the account's memory. Later changes to the account are ignored.
@@ -168,30 +155,13 @@ func (a *streamAccount) addLocked(n int64) {
 }
 
 // requestBytes estimates the memory that a request holds until its response is sent.
-func requestBytes(rs []Renewal, ss []Settlement) int64 {
-	if len(rs)+len(ss) == 0 {
+func requestBytes(rs []Renewal) int64 {
+	if len(rs) == 0 {
 		return 0
 	}
-	n := requestOverhead + (len(rs)+len(ss))*itemOverhead
+	n := requestOverhead + len(rs)*itemOverhead
 	for i := range rs {
 		n += len(rs[i].Claim.MessageID) + len(rs[i].Claim.Token) + api.CheckpointBytes(&rs[i].Checkpoint)
-	}
-	for i := range ss {
-		s := &ss[i]
-		n += len(s.Queue) + len(s.Claim.MessageID) + len(s.Claim.Token) + len(s.Error) + len(s.ReasonCode) + len(s.Result)
-		n += len(s.ResultError) + len(s.UnhandledError) + api.CheckpointBytes(&s.Checkpoint)
-		for k := range s.FollowUps {
-			n += api.ContentBytes(&s.FollowUps[k])
-		}
-	}
-	return int64(n)
-}
-
-// deliveryBytes estimates the memory that messages hold until they are sent.
-func deliveryBytes(ms []storage.Claimed) int64 {
-	n := len(ms) * itemOverhead
-	for i := range ms {
-		n += len(ms[i].Message.Payload) + len(ms[i].Message.Checkpoint)
 	}
 	return int64(n)
 }

@@ -199,12 +199,13 @@ func TestL3FollowUpsObeyMaxMessages(t *testing.T) {
 	require.NoError(t, h.Apply(completion(h, "q", storage.NewMessage{Queue: "q"})), "a worker can replace its message in a full queue")
 	_ = replicatest.RequireReason(t, h.Send(access.Caller{}, "q", 1), api.ReasonQueueFull)
 
-	resp := h.OpenWork().RoundTrip(&broker.WorkRequest{Sequence: 1, Settlements: []broker.Settlement{first, second}})
-	require.NoError(t, resp.Settled[0].Err)
-	_ = replicatest.RequireReason(t, resp.Settled[1].Err, api.ReasonQueueFull)
+	resp, err := h.Settle(t.Context(), access.Caller{}, []broker.Settlement{first, second})
+	require.NoError(t, err)
+	require.NoError(t, resp.Items[0].Err)
+	_ = replicatest.RequireReason(t, resp.Items[1].Err, api.ReasonQueueFull)
 	repeated, _, err := h.SettleOne(t.Context(), access.Caller{}, first)
 	require.NoError(t, err, "a repeated completion needs no room")
-	require.Equal(t, resp.Settled[0].FollowUps, repeated.FollowUps)
+	require.Equal(t, resp.Items[0].FollowUps, repeated.FollowUps)
 
 	require.NoError(t, h.Apply(completion(h, "next")))
 	require.NoError(t, h.Apply(second))

@@ -82,18 +82,18 @@ func TestI2_StaleCatalog(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, ref.QueueID, res.FollowUps[0].QueueID)
 	})
-	run("waiting stream", func(t *testing.T, ref storage.Ref) {
-		p := h.OpenWork()
-		require.Equal(t, ref, p.RoundTrip(&broker.WorkRequest{Credit: 2}).Deliveries.Messages[0].Message.Ref)
-		h.Eventually("the stream is waiting", func() bool { return h.WaitingClaims() == 1 })
+	run("waiting claim", func(t *testing.T, ref storage.Ref) {
+		require.Equal(t, ref, h.Take().Message.Ref)
+		claimed := make(chan []storage.Claimed, 1)
+		go func() {
+			res, _ := h.Claim(ctx, access.Caller{}, broker.ClaimRequest{Queue: "q", Wait: time.Minute})
+			claimed <- res.Messages
+		}()
+		h.Eventually("the claim is waiting", func() bool { return h.WaitingClaims() == 1 })
 		ref = replaceQueue(h)
-		res := <-p.Responses
-		for len(res.Deliveries.Messages) == 0 { // skip the report that the first claim is lost
-			res = <-p.Responses
-		}
-		require.Equal(t, ref, res.Deliveries.Messages[0].Message.Ref)
-		p.Cancel()
-		require.Error(t, <-p.Result, "the stream was cancelled")
+		got := <-claimed
+		require.Len(t, got, 1)
+		require.Equal(t, ref, got[0].Message.Ref)
 	})
 }
 

@@ -107,11 +107,7 @@ func TestM9EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 			fail: func(b *replicatest.Replica, _ int) {
 				drain(b)
 				b.Add(1)
-				p := replicatest.OpenPipe(b.T, b.Work)
-				p.Requests <- &broker.WorkRequest{Start: &broker.WorkStart{Queue: "q", WorkerID: "streamer", Lease: time.Hour, ReleaseOnClose: true}, Credit: 1}
-				for len((<-p.Responses).Deliveries.Messages) == 0 {
-					continue
-				}
+				p := b.OpenHeartbeat(access.Caller{}, b.Poll("q", "streamer", 1)[0])
 				p.Cancel()
 				<-p.Result //nolint:errcheck // the claim was cancelled
 			},
@@ -292,7 +288,7 @@ func abandon(h *replicatest.Replica, n int) {
 	require.NoError(h.T, err)
 }
 
-// An expired message goes to the end of the queue, so it is claimed again much later.
+// A message that expires twice goes to the end of the queue, so it is claimed again much later.
 func TestM9CrashLoopBehindABacklog(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Add(100)

@@ -35,7 +35,7 @@ type WorkerInfo struct {
 	access.Peer
 
 	Queue, ID, Principal, Replica string
-	// Connected reports that the worker has an open Work stream or a claim in progress.
+	// Connected reports that the worker has a claim in progress.
 	Connected bool
 	// FreeSlots is the number of messages that the worker has requested and not yet received.
 	FreeSlots int64

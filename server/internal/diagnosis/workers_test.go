@@ -22,12 +22,21 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// subscribe opens a Work stream on queue "q".
-func subscribe(h *replicatest.Replica, worker string, credit int) *replicatest.Pipe[broker.WorkRequest] {
-	p := replicatest.OpenPipe(h.T, h.Work)
-	p.Requests <- &broker.WorkRequest{Start: &broker.WorkStart{Queue: "q", WorkerID: worker, Lease: time.Hour}, Credit: credit}
+// subscribe starts a worker that claims from queue "q" until its slots are full.
+func subscribe(h *replicatest.Replica, worker string, slots int) (stop func()) {
+	ctx, stop := context.WithCancel(h.T.Context())
+	go func() {
+		for slots > 0 && ctx.Err() == nil {
+			req := broker.ClaimRequest{Queue: "q", WorkerID: worker, Lease: time.Hour, MaxMessages: slots, Wait: time.Minute}
+			res, err := h.Claim(ctx, access.Caller{}, req)
+			if err != nil {
+				return
+			}
+			slots -= len(res.Messages)
+		}
+	}()
 	synctest.Wait()
-	return p
+	return stop
 }
 
 // workerLines returns a line for each worker and warning on every page of ListWorkers.
@@ -51,8 +60,7 @@ func TestM5ListsEveryKindOfWorker(t *testing.T) {
 		a.Add(4)
 		a.Poll("q", "silent", 1)
 		held := a.Poll("q", "renews", 2)
-		stream := subscribe(b, "stream", 4)
-		<-stream.Responses
+		stop := subscribe(b, "steady", 4)
 		b.Poll("q", "gone", 1)
 		time.Sleep(32 * time.Second)
 
@@ -68,7 +76,7 @@ func TestM5ListsEveryKindOfWorker(t *testing.T) {
 		}
 		time.Sleep(time.Millisecond)
 		require.Equal(t, []string{
-			"q renews@b free=0 held=2", "q silent@ free=0 held=1", "q stream@b free=3 held=1", "q waits@a free=10 held=0",
+			"q renews@b free=0 held=2", "q silent@ free=0 held=1", "q steady@b free=3 held=1", "q waits@a free=10 held=0",
 			"typo polls@b free=0 held=0",
 		}, workerLines(a, access.Caller{}, ""))
 		page, err := a.ListWorkers(t.Context(), access.Caller{}, "q", "")
@@ -78,10 +86,10 @@ func TestM5ListsEveryKindOfWorker(t *testing.T) {
 		require.Equal(t, diagnosis.WorkerInfo{Peer: *c.Peer, Queue: "q", ID: "renews", Principal: "mailer", Replica: "b", Held: 2}, page.Workers[0])
 
 		disconnect()
-		stream.Cancel()
+		stop()
 		require.NoError(t, a.Apply(replicatest.Complete(held[1])))
 		time.Sleep(2 * time.Second)
-		require.Equal(t, []string{"q renews@b free=0 held=1", "q silent@ free=0 held=1", "q stream@ free=0 held=1"}, workerLines(a, access.Caller{}, "q"))
+		require.Equal(t, []string{"q renews@b free=0 held=1", "q silent@ free=0 held=1", "q steady@ free=0 held=1"}, workerLines(a, access.Caller{}, "q"))
 	})
 }
 

@@ -55,10 +55,6 @@ func decodable() []proto.Message {
 		&queueboxv1.ListMessagesRequest{Queue: "q", Filter: &queueboxv1.MessageFilter{
 			States: []queueboxv1.MessageState{1, 2, 300}, MessageIds: []string{"m"},
 		}},
-		&queueboxv1.WorkRequest{
-			Settlements: []*queueboxv1.SettleItem{{Action: &queueboxv1.SettleItem_Complete{Complete: complete}}},
-			Renewals:    []*queueboxv1.RenewItem{{MessageId: "m"}},
-		},
 	}
 }
 

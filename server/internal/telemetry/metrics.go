@@ -31,9 +31,9 @@ type Metrics struct {
 	batchRejections, batchSplits, claimsLost, ingested    *prometheus.CounterVec
 
 	RenewalsOK, RenewalsLost, notificationsReceived, panics prometheus.Counter
-	WorkDelivered, WorkLeasesEnded, SlowStreams             prometheus.Counter
+	StreamLeasesEnded, SlowStreams                          prometheus.Counter
 
-	listenConnected, HeartbeatStreams, WorkStreams, StreamBytes prometheus.Gauge
+	listenConnected, HeartbeatStreams, StreamBytes prometheus.Gauge
 
 	waitTimes, runTimes *prometheus.HistogramVec
 
@@ -103,13 +103,11 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 
 	m.notificationsReceived = m.counter("queuebox_notifications_received_total", "Notifications received from the database.")
 	m.panics = m.counter("queuebox_panics_total", "Panics recovered while serving requests.")
-	m.WorkDelivered = m.counter("queuebox_work_delivered_total", "Messages delivered on Work streams.")
-	m.WorkLeasesEnded = m.counter("queuebox_work_leases_ended_total", "Leases ended by release_on_close.")
+	m.StreamLeasesEnded = m.counter("queuebox_stream_leases_ended_total", "Leases ended by release_on_close.")
 	m.SlowStreams = m.counter("queuebox_slow_streams_closed_total", "Streams closed because the client stopped reading.")
 	m.listenConnected = m.gauge("queuebox_listen_connected", "1 while the notification connection is up.")
 	m.HeartbeatStreams = m.gauge("queuebox_heartbeat_streams", "Open Heartbeat streams.")
-	m.WorkStreams = m.gauge("queuebox_work_streams", "Open Work streams.")
-	m.StreamBytes = m.gauge("queuebox_stream_bytes", "Estimated memory held by pending stream requests and deliveries.")
+	m.StreamBytes = m.gauge("queuebox_stream_bytes", "Estimated memory held by pending stream requests.")
 
 	m.batchRejections = m.Enum("queuebox_batch_rejected_total", "Requests rejected because their lane was full.", "lane", lanes...)
 	m.batchSplits = m.Enum("queuebox_batch_splits_total", "Failed batches that were split and retried.", "lane", lanes...)

@@ -63,8 +63,8 @@ func injectTrace(ctx context.Context, m *storage.NewMessage) {
 	}
 }
 
-// WithoutTrace removes the current span, if any, from ctx.
-func WithoutTrace(ctx context.Context) context.Context {
+// withoutTrace removes the current span, if any, from ctx.
+func withoutTrace(ctx context.Context) context.Context {
 	if !trace.SpanContextFromContext(ctx).IsValid() {
 		return ctx
 	}
@@ -75,7 +75,7 @@ func WithoutTrace(ctx context.Context) context.Context {
 //
 //nolint:spancheck // the caller ends the span
 func (t *Tracer) start(ctx context.Context, operation string, operationType attribute.KeyValue, queue string, metadata storage.Metadata, at time.Time) trace.Span {
-	ctx = propagation.TraceContext{}.Extract(WithoutTrace(ctx), propagation.MapCarrier(metadata))
+	ctx = propagation.TraceContext{}.Extract(withoutTrace(ctx), propagation.MapCarrier(metadata))
 	_, span := t.otel.Start(ctx, operation+" "+queue, trace.WithSpanKind(trace.SpanKindServer), trace.WithTimestamp(at),
 		trace.WithAttributes(semconv.MessagingSystemKey.String("queuebox"), semconv.MessagingDestinationName(queue),
 			semconv.MessagingOperationName(operation), operationType))

@@ -20,7 +20,7 @@ func TestDisabledTracingAllocatesNothing(t *testing.T) {
 	off, ms := NewTracer(nil, ""), make([]storage.NewMessage, 1)
 	claimed := []storage.Claimed{{Message: storage.Message{Metadata: storage.Metadata{traceParent: "p"}}}}
 	require.Zero(t, testing.AllocsPerRun(1000, func() {
-		_, spans := off.StartEnqueue(WithoutTrace(t.Context()), ms)
+		_, spans := off.StartEnqueue(withoutTrace(t.Context()), ms)
 		EndEnqueue(t.Context(), spans, nil, nil)
 		off.Delivered(t.Context(), "q", claimed, time.Time{})
 	}))

@@ -567,7 +567,7 @@ type renewalStream struct {
 
 func (s renewalStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
-	if resp, ok := m.(*queueboxv1.WorkResponse); ok && len(resp.GetRenewResults()) > 0 {
+	if resp, ok := m.(*queueboxv1.HeartbeatResponse); ok && len(resp.GetResults()) > 0 {
 		s.renewed <- s.connection
 	}
 	return err

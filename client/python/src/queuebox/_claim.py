@@ -35,7 +35,9 @@ class Claim:
         self.started = False
         self.changed = asyncio.Event()
         # Renew early, because the server sends signals only for claims that were renewed.
-        self.renew_at = received + min(remaining / 3, (self.deadline - received) / 2, 1)
+        # The interval counts from the request, so after a long poll it has already passed.
+        delay = max(sent + remaining / 3 - received, min(remaining / 3, 0.1))
+        self.renew_at = received + min(delay, (self.deadline - received) / 2, 1)
         self.renewal: asyncio.Task[None] | None = None
         self.renewal_failures = 0
         self.span: Any = None
@@ -44,11 +46,6 @@ class Claim:
     def expiry(self) -> float:
         """When the claim counts as lost. Until it starts, a renewal can still confirm it."""
         return self.deadline if self.started else max(self.deadline, self.confirm_by)
-
-    @property
-    def request_timeout(self) -> float:
-        """A timeout that leaves time to retry a request within the lease."""
-        return min(max(self.lease / 4, 0.5), 10)
 
 
 @dataclass(slots=True, repr=False)

@@ -59,7 +59,7 @@ class Core:
         self._worker_id = worker_id
         self.tracer = tracer
         self.declarer = Declarer(transport)
-        self.renewer = Renewer(transport, lambda: self.worker_id)
+        self.renewer = Renewer(transport)
         self.settler = Settler(transport, self.renewer, tracer)
         # The queue and ID of each message whose handler is running, in any worker (K8).
         self.running: set[tuple[str, str]] = set()

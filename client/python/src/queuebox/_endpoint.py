@@ -59,8 +59,9 @@ class Endpoint:
             ("grpc.min_reconnect_backoff_ms", 4000),  # This is the timeout of a connection.
             ("grpc.max_reconnect_backoff_ms", 1000),
             ("grpc.dns_min_time_between_resolutions_ms", 1000),
-            ("grpc.keepalive_time_ms", 30_000),
-            ("grpc.keepalive_timeout_ms", 10_000),
+            ("grpc.keepalive_time_ms", 10_000),
+            ("grpc.keepalive_timeout_ms", 5000),
+            ("grpc.http2.ping_timeout_ms", 5000),  # Current grpcio would wait a minute.
             ("grpc.http2.max_pings_without_data", 0),
             ("grpc.use_local_subchannel_pool", 1),
             # grpcio would otherwise send plaintext loopback traffic to the host in http_proxy.

@@ -12,6 +12,8 @@ from ._runtime import resolve, start_thread
 from ._transport import Headers, Transport
 from .v1.worker_service_pb2 import HeartbeatRequest, HeartbeatResponse, Revocation
 
+_Answer = asyncio.Future[HeartbeatResponse | QueueBoxError]
+
 
 class HeartbeatStream:
     def __init__(
@@ -26,25 +28,38 @@ class HeartbeatStream:
         self._on_revocation = on_revocation
         self._on_end = on_end
         self._sequence = 0
-        self._waiting: dict[int, asyncio.Future[HeartbeatResponse | QueueBoxError]] = {}
+        self._waiting: dict[int, _Answer] = {}
         self._requests: SimpleQueue[HeartbeatRequest | None] = SimpleQueue()
         self._call = transport.method("Heartbeat")(iter(self._requests.get, None), metadata=headers)
         start_thread("heartbeat", self._read)
 
+    def ping(self, timeout: float) -> None:
+        """Ends a stream that a proxy holds back. Unlike a renewal, a ping needs no database."""
+        self._submit(HeartbeatRequest(), timeout)
+
     async def send(self, request: HeartbeatRequest, timeout: float) -> HeartbeatResponse:
+        response = await self._submit(request, timeout)
+        if isinstance(response, QueueBoxError):
+            raise response
+        return response
+
+    def _submit(self, request: HeartbeatRequest, timeout: float) -> _Answer:
         self._sequence += 1
         request.sequence = self._sequence
         future = self._waiting[request.sequence] = asyncio.Future()
         self._requests.put(request)
-        await asyncio.wait([future], timeout=timeout)
-        if not future.done():
-            self._end(QueueBoxError(f"no response within {timeout:.1f} s", Code.DEADLINE_EXCEEDED))
-            self._call.cancel()
-        del self._waiting[request.sequence]
-        response = future.result()
-        if isinstance(response, QueueBoxError):
-            raise response
-        return response
+        timer = future.get_loop().call_later(timeout, self._time_out, timeout)
+
+        def forget(_: _Answer) -> None:
+            timer.cancel()
+            del self._waiting[request.sequence]
+
+        future.add_done_callback(forget)
+        return future
+
+    def _time_out(self, timeout: float) -> None:
+        self._end(QueueBoxError(f"no response within {timeout:.1f} s", Code.DEADLINE_EXCEEDED))
+        self._call.cancel()
 
     def _read(self) -> None:
         error = QueueBoxError("the server closed the stream", Code.UNAVAILABLE)

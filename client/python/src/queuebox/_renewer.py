@@ -5,7 +5,7 @@ import math
 import random
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import count
 from time import monotonic
 
@@ -26,13 +26,15 @@ from .v1.worker_service_pb2 import (
 )
 
 MAX_BATCH = 1000
+# Seconds for one renewal or settlement request. A shorter limit would discard the successes of a
+# slow database, and keepalive pings detect a dead connection.
+CALL_TIMEOUT = 10
 _EXPIRED = "the lease expired before it could be renewed"
 
 
 class Renewer:
-    def __init__(self, transport: Transport, worker_id: Callable[[], str]) -> None:
+    def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self._worker_id = worker_id
         self._claims: dict[str, Claim] = {}  # by token
         self._stream: HeartbeatStream | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -64,7 +66,7 @@ class Renewer:
             if claim.detached:  # The request would wait for the transaction's row lock.
                 raise unusable("save checkpoints and progress before complete_in")
             try:
-                response = await self._transport.send("Renew", request, claim.request_timeout)
+                response = await self._transport.send("Renew", request, CALL_TIMEOUT)
             except QueueBoxError as error:
                 if error.reason in CLAIM_ENDED_REASONS:
                     self.lose(claim, str(error))
@@ -132,7 +134,7 @@ class Renewer:
         """Renews in case of a rollback. A failure is not a loss, because the lock may be held."""
         request = RenewRequest(queue=claim.queue, message_id=claim.id, claim_token=claim.token)
         try:
-            response = await self._transport.send("Renew", request, claim.request_timeout)
+            response = await self._transport.send("Renew", request, CALL_TIMEOUT)
             if response.cancel_requested:
                 claim.cancellation._signal(Cause.CANCELLED)
         except QueueBoxError as error:
@@ -200,7 +202,7 @@ class Renewer:
             claim.changed.set()
 
     async def _send(self, batch: list[Claim]) -> Sequence[RenewResult]:
-        queue, timeout = batch[0].queue, min(claim.request_timeout for claim in batch)
+        queue = batch[0].queue
         items = [
             RenewItem(message_id=c.id, claim_token=c.token)
             for c in batch
@@ -209,17 +211,18 @@ class Renewer:
         if any(claim.renewal_failures % 2 for claim in batch):
             # Every other retry is unary, in case a proxy or a stream limit blocks the stream.
             response = await self._transport.send(
-                "BatchRenew", BatchRenewRequest(queue=queue, items=items), timeout
+                "BatchRenew", BatchRenewRequest(queue=queue, items=items), CALL_TIMEOUT
             )
             return list(response.results)
         if not self._stream or not self._stream.open:
-            headers = await self._transport.headers(timeout)
+            headers = await self._transport.headers(CALL_TIMEOUT)
             if not self._stream or not self._stream.open:  # Another batch may have opened it.
                 self._stream = HeartbeatStream(
                     self._transport, headers, self._revoke, self._resubscribe
                 )
-        request = HeartbeatRequest(queue=queue, worker_id=self._worker_id(), renewals=items)
-        return (await self._stream.send(request, timeout)).results
+                self._stream.ping(max(min(claim.lease for claim in batch) / 4, 0.5))
+        request = HeartbeatRequest(queue=queue, renewals=items)
+        return (await self._stream.send(request, CALL_TIMEOUT)).results
 
     def _revoke(self, revocation: Revocation) -> None:
         if claim := self._claims.get(revocation.claim_token):

@@ -18,7 +18,7 @@ from ._errors import (
     from_item,
     is_outage,
 )
-from ._renewer import MAX_BATCH, Renewer
+from ._renewer import CALL_TIMEOUT, MAX_BATCH, Renewer
 from ._tracing import Tracer, end_span
 from ._transport import Transport, backoff
 from .v1.worker_service_pb2 import BatchSettleRequest
@@ -104,10 +104,9 @@ class Settler:
                 self._finish(s, claim_lost("the lease expired before the settlement was sent"))
         if not batch:
             return
-        timeout = min(batch, key=lambda s: s.claim.lease).claim.request_timeout
         errors: list[QueueBoxError | None]
         try:
-            response = await self._transport.send("BatchSettle", request, timeout)
+            response = await self._transport.send("BatchSettle", request, CALL_TIMEOUT)
             if len(response.results) != len(batch):
                 raise QueueBoxError("the response has the wrong number of results", Code.INTERNAL)
             errors = [None if r.outcome else from_item(r.error) for r in response.results]

@@ -9,11 +9,10 @@ import {
   type RenewResult,
   type Revocation,
 } from "../gen/queuebox/v1/worker_service_pb.js";
-import type { Lease } from "./lease.js";
+import { callTimeoutMs, type Lease } from "./lease.js";
 
 const maxRenewals = 1000;
-const minTimeoutMs = 500;
-const maxTimeoutMs = 10_000;
+const minPingTimeoutMs = 500;
 
 type Request = MessageInitShape<typeof HeartbeatRequestSchema>;
 
@@ -38,12 +37,11 @@ export class Heartbeat {
 
   constructor(
     readonly connection: Connection,
-    readonly workerId: string,
     readonly listener: HeartbeatListener,
   ) {
     const { signal } = this.#controller;
     connection
-      .use(maxTimeoutMs, signal, async (transport, headers) => {
+      .use(callTimeoutMs, signal, async (transport, headers) => {
         this.#transport = transport;
         const method = WorkerService.method.heartbeat;
         const stream = await transport.stream(method, signal, undefined, headers, this.#requests());
@@ -56,6 +54,11 @@ export class Heartbeat {
   }
 
   renew(leases: Lease[]): void {
+    if (this.#sequence === 0n) {
+      // A ping needs no database, so its timeout soon ends a stream that a proxy holds back.
+      const timeoutMs = leases.reduce((ms, l) => Math.min(ms, l.durationMs / 4), callTimeoutMs);
+      this.#send("", [], Math.max(Math.ceil(timeoutMs), minPingTimeoutMs));
+    }
     const byQueue = new Map<string, Lease[]>();
     for (const lease of leases) {
       if (!byQueue.has(lease.queue)) byQueue.set(lease.queue, []);
@@ -74,17 +77,15 @@ export class Heartbeat {
     this.listener.onClose(problem);
   }
 
-  #send(queue: string, leases: Lease[]): void {
+  #send(queue: string, leases: Lease[], timeoutMs = callTimeoutMs): void {
     const sequence = ++this.#sequence;
-    const shortestMs = Math.min(...leases.map((lease) => lease.durationMs));
-    const timeoutMs = Math.ceil(Math.min(Math.max(shortestMs / 4, minTimeoutMs), maxTimeoutMs));
     const timer = setTimeout(
       () => this.#reconnect(`no response within ${timeoutMs} ms`),
       timeoutMs,
     );
     this.#inFlight.set(sequence, { leases, sentAt: performance.now(), timer });
     const renewals = leases.map(({ messageId, claimToken }) => ({ messageId, claimToken }));
-    this.#unsent.push({ sequence, queue, workerId: this.workerId, renewals });
+    this.#unsent.push({ sequence, queue, renewals });
     this.#wake();
   }
 

@@ -2,6 +2,12 @@ import { sharedNow } from "../async.js";
 import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
 
+/**
+ * Limits one renewal or settlement request. A shorter limit would discard the successes of a slow
+ * database, and pings detect a dead connection.
+ */
+export const callTimeoutMs = 10_000;
+
 /** The state and schedule of one claim. Times are values of performance.now(). */
 export class Lease {
   readonly queue: string;
@@ -52,7 +58,9 @@ export class Lease {
     this.deadline = now + this.durationMs;
     this.validUntil = sentAt + remainingMs;
     // The first renewal is early, because the server signals only the claims renewed on a stream.
-    this.#renewAfter(now, Math.min(remainingMs / 3, 1000, (this.validUntil - now) / 2));
+    // The interval counts from the request, so after a long poll it has already passed.
+    const delayMs = Math.max(sentAt + remainingMs / 3 - now, Math.min(remainingMs / 3, 100));
+    this.#renewAfter(now, Math.min(delayMs, 1000, (this.validUntil - now) / 2));
   }
 
   /** The last sharedNow() at which a fifth of the lease is certainly left. */

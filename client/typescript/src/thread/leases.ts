@@ -30,7 +30,6 @@ export class Leases implements HeartbeatListener {
   constructor(
     readonly connection: Connection,
     readonly outbox: Outbox,
-    readonly workerId: string,
   ) {
     this.#transactions = new TransactionRenewer(connection, this.#onRenewed.bind(this));
     this.#settler = new Settler(connection, outbox, (lease, result) =>
@@ -143,7 +142,7 @@ export class Leases implements HeartbeatListener {
     );
     if (batch.some((lease) => lease.renewAt <= now)) {
       for (const lease of batch) lease.renewAt = lease.batchFrom = Infinity;
-      this.#heartbeat ??= new Heartbeat(this.connection, this.workerId, this);
+      this.#heartbeat ??= new Heartbeat(this.connection, this);
       this.#heartbeat.renew(batch);
     }
     this.#tickAt = Infinity;

@@ -15,7 +15,7 @@ const firstToken = deferred<string>();
 let token: string | undefined;
 const connection = new Connection(config, () => token ?? firstToken.promise);
 const outbox = new Outbox(port);
-const leases = new Leases(connection, outbox, workerId);
+const leases = new Leases(connection, outbox);
 const requests = new Map<number, Claimer>();
 
 async function claim(request: number, params: ClaimParams): Promise<void> {

@@ -4,7 +4,7 @@ import { statusOf, type Status } from "../errors.js";
 import { WorkerService, type RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
 import type { Saved } from "../message.js";
 import { isTemporary } from "../status.js";
-import type { Lease } from "./lease.js";
+import { callTimeoutMs, type Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
 
 /**
@@ -20,10 +20,9 @@ export async function save(
 ): Promise<RenewResponse | Status | undefined> {
   const { queue, messageId, claimToken } = lease;
   const request = { queue, messageId, claimToken, checkpoint, checkpointSequence, progress };
-  const timeoutMs = Math.min(Math.max(lease.durationMs / 4, 1000), 10_000);
   for (let failures = 0; lease.state === "held"; failures++) {
     try {
-      return await connection.callOnce(WorkerService.method.renew, request, timeoutMs);
+      return await connection.callOnce(WorkerService.method.renew, request, callTimeoutMs);
     } catch (error) {
       const status = statusOf(error);
       if (!isTemporary(status) && status.code !== "UNAUTHENTICATED") return status;

@@ -6,7 +6,7 @@ import { EnqueueRequestSchema } from "../gen/queuebox/v1/producer_service_pb.js"
 import * as pb from "../gen/queuebox/v1/worker_service_pb.js";
 import { toInt64, type SettleOutcome } from "../message.js";
 import { endsClaim, fromItem, isTemporary } from "../status.js";
-import type { Lease } from "./lease.js";
+import { callTimeoutMs, type Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
 import type { Settlement } from "./protocol.js";
 
@@ -85,12 +85,10 @@ export class Settler {
     }
     if (batch.length === 0) return;
 
-    const shortestMs = Math.min(...batch.map(({ lease }) => lease.durationMs));
-    const timeoutMs = Math.min(Math.max(shortestMs / 4, 1000), 10_000);
     try {
       const method = pb.WorkerService.method.batchSettle;
       const request = { items: batch.map(toItem) };
-      const { results } = await this.connection.callOnce(method, request, timeoutMs);
+      const { results } = await this.connection.callOnce(method, request, callTimeoutMs);
       this.#resolve(batch, (i) => toResult(results[i]));
     } catch (error) {
       const status = statusOf(error);

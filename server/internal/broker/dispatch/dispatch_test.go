@@ -317,7 +317,7 @@ func TestW4ManyQueues(t *testing.T) {
 	})
 }
 
-// A worker empties the queue and immediately claims again, as a Work stream does. The second call
+// A worker empties the queue and immediately claims again. The second call
 // must not scan needlessly, but must still find a message that became ready between the calls.
 func TestW4ReturningCallerCausesNoExtraScan(t *testing.T) {
 	wide := func() Request {

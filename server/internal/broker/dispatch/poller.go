@@ -41,7 +41,7 @@ func (q *queue) run() {
 }
 
 // stop marks the poller as stopped. It does not clear q.empty. If another Claim call arrives
-// immediately, as it does on a Work stream after each delivery, the poller can then skip querying a
+// immediately, as it does from a worker with free slots, the poller can then skip querying a
 // queue that it knows is empty.
 func (q *queue) stop() {
 	q.running = false

@@ -38,20 +38,17 @@ type Held struct {
 	LeaseEnd time.Time
 }
 
-// Watch monitors the claims that one stream delivered or renewed, and collects their revocations. A
+// Watch monitors the claims that one stream renewed, and collects their revocations. A
 // revocation contains the secret claim token, so a stream never receives one for a claim that it
-// did not deliver or renew (T6). A claim is watched until it is settled or lost, or its lease
+// did not renew (T6). A claim is watched until it is settled or lost, or its lease
 // expires.
 type Watch struct {
 	table *Table
 	ready chan struct{}
-	freed chan<- struct{}
 
 	// Guarded by table.mu.
 	claims    []*claim
 	spare     []claim // allocated but unused
-	bytes     int64   // payload bytes of delivered claims
-	keepLimit int
 	closed    bool
 	pending   []Revocation
 	pendingAt time.Time // database time of the latest revocation
@@ -63,8 +60,7 @@ type claim struct {
 	watch   *Watch
 	index   int // index of this claim in watch.claims
 	token   storage.Token
-	bytes   int64
-	// leaseEnd is in database time. It is zero until the delivery or first renewal succeeds. If the
+	// leaseEnd is in database time. It is zero until the first renewal succeeds. If the
 	// claim is found to be lost, settled or cancelled while leaseEnd is zero, that status is saved
 	// in deferred and handled once leaseEnd is set.
 	leaseEnd       time.Time
@@ -74,10 +70,9 @@ type claim struct {
 
 func (c *claim) held() storage.HeldClaim { return storage.HeldClaim{Ref: c.entry.Ref, Token: c.token} }
 
-// Watch returns an empty watch, which the caller must close. If freed is not nil, the watch sends
-// on it, without blocking, whenever a claim is removed.
-func (t *Table) Watch(freed chan<- struct{}) *Watch {
-	w := &Watch{table: t, ready: make(chan struct{}, 1), freed: freed}
+// Watch returns an empty watch, which the caller must close.
+func (t *Table) Watch() *Watch {
+	w := &Watch{table: t, ready: make(chan struct{}, 1)}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.watches[w] = struct{}{}
@@ -121,16 +116,6 @@ func (w *Watch) Close() {
 	delete(w.table.watches, w)
 }
 
-// KeepDeliveries makes the watch track every delivered claim, even beyond MaxWatched. A stream
-// needs the complete list if it limits the total payload size of unsettled messages, or if it
-// releases its claims when it closes. To bound memory, Room returns false once the watch holds
-// limit claims.
-func (w *Watch) KeepDeliveries(limit int) {
-	w.table.mu.Lock()
-	defer w.table.mu.Unlock()
-	w.keepLimit = limit
-}
-
 // BeforeRenew starts watching claims, so that a revocation that races with their renewal is not
 // missed. It does nothing on a nil watch.
 func (w *Watch) BeforeRenew(items []storage.Renewal) {
@@ -140,7 +125,7 @@ func (w *Watch) BeforeRenew(items []storage.Renewal) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
 	for _, it := range items {
-		w.add(it.Ref, it.Token, false)
+		w.add(it.Ref, it.Token)
 	}
 }
 
@@ -169,54 +154,7 @@ func (w *Watch) AfterRenew(items []storage.Renewal, res storage.RenewResult, err
 	}
 }
 
-// BeforeSend starts watching claims that the stream is about to deliver.
-func (w *Watch) BeforeSend(ms []storage.Claimed) {
-	w.table.mu.Lock()
-	defer w.table.mu.Unlock()
-	for i := range ms {
-		if c := w.add(ms[i].Message.Ref, ms[i].Token, w.keepLimit > 0); c != nil {
-			c.bytes = int64(len(ms[i].Message.Payload))
-			w.bytes += c.bytes
-		}
-	}
-}
-
-// AfterSend records that the messages were delivered. If err is not nil, it stops watching their
-// claims instead. The messages were claimed at database time dbNow and local time claimedAt.
-func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err error) {
-	w.table.mu.Lock()
-	defer w.table.mu.Unlock()
-	for i := range ms {
-		switch c := w.find(ms[i].Message.Ref, ms[i].Token); {
-		case c == nil: // already settled, or never watched because the watch was full
-		case err != nil:
-			w.table.drop(c)
-		case c.leaseEnd.IsZero(): // otherwise a renewal has already recorded a newer lease end
-			c.confirm(ms[i].Message.LeaseEnd, dbNow, claimedAt)
-		}
-	}
-}
-
-// Room returns the number of bytes left under limit, and reports whether the stream may deliver
-// another payload of need bytes. limit is the maximum total payload size of the stream's unsettled
-// deliveries, or zero for no maximum. If the stream has no unsettled payload bytes, even a payload
-// larger than limit may be delivered.
-//
-// If [Watch.KeepDeliveries] was called, Room returns 0, false while the watch has too many claims.
-func (w *Watch) Room(limit, need int64) (int64, bool) {
-	w.table.mu.Lock()
-	defer w.table.mu.Unlock()
-	n := len(w.claims)
-	if w.keepLimit > 0 && (n >= w.keepLimit || n >= MaxWatched && w.table.watched >= maxWatchedTotal) {
-		return 0, false
-	}
-	if limit == 0 || w.bytes == 0 {
-		return limit, true
-	}
-	return limit - w.bytes, limit-w.bytes >= max(need, 1)
-}
-
-// Held returns the claims whose delivery or renewal succeeded.
+// Held returns the claims whose renewal succeeded.
 func (w *Watch) Held() []Held {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
@@ -244,21 +182,21 @@ func (w *Watch) Revocations() ([]Revocation, time.Time) {
 	return out, w.pendingAt
 }
 
-// add watches a claim. It returns nil if w is closed, or if a limit is reached and force is
-// false. Like the functions below, it requires Table.mu.
-func (w *Watch) add(ref storage.Ref, token storage.Token, force bool) *claim {
+// add watches a claim, unless w is closed or a limit is reached. Like the functions below, it
+// requires Table.mu.
+func (w *Watch) add(ref storage.Ref, token storage.Token) {
 	t := w.table
 	tokens := 0
 	for c := t.claimsOn(ref); c != nil; c = c.sibling {
 		if c.watch == w {
 			if c.token == token {
-				return c
+				return
 			}
 			tokens++
 		}
 	}
-	if w.closed || !force && (tokens >= maxTokens || len(w.claims) >= MaxWatched || t.watched >= maxWatchedTotal) {
-		return nil
+	if w.closed || tokens >= maxTokens || len(w.claims) >= MaxWatched || t.watched >= maxWatchedTotal {
+		return
 	}
 	e := t.entryFor(ref)
 	if len(w.spare) == 0 {
@@ -269,7 +207,6 @@ func (w *Watch) add(ref storage.Ref, token storage.Token, force bool) *claim {
 	w.spare = w.spare[1:]
 	w.claims = append(w.claims, e.claims)
 	t.watched++
-	return e.claims
 }
 
 func (w *Watch) find(ref storage.Ref, token storage.Token) *claim {
@@ -287,7 +224,7 @@ func (t *Table) claimsOn(ref storage.Ref) *claim {
 	return nil
 }
 
-// confirm records the lease end after a successful delivery or renewal. It then reports any
+// confirm records the lease end after a successful renewal. It then reports any
 // revocation that was detected while that operation was in progress.
 func (c *claim) confirm(leaseEnd, dbNow, now time.Time) {
 	c.leaseEnd = leaseEnd
@@ -318,9 +255,7 @@ func (t *Table) drop(c *claim) {
 	last.index = c.index
 	w.claims[n] = nil
 	w.claims = w.claims[:n]
-	w.bytes -= c.bytes
 	t.watched--
-	signal(w.freed)
 
 	link := &c.entry.claims
 	for *link != c {

@@ -59,7 +59,7 @@ func renewed(w *Watch, items ...storage.Renewal) {
 
 func TestT6WatchedClaimsAreBounded(t *testing.T) {
 	table := newTestTable(t)
-	w := table.Watch(nil)
+	w := table.Watch()
 	request := func(from int) []storage.Renewal {
 		items := make([]storage.Renewal, pageSize)
 		for i := range items {
@@ -79,7 +79,7 @@ func TestT6WatchedClaimsAreBounded(t *testing.T) {
 	streams := []*Watch{w}
 	for i := range 300 {
 		if i >= 100 && i%10 == 0 {
-			w = table.Watch(nil)
+			w = table.Watch()
 			streams = append(streams, w)
 		}
 		renewed(w, request(i*pageSize)...)
@@ -87,7 +87,7 @@ func TestT6WatchedClaimsAreBounded(t *testing.T) {
 	}
 	require.Len(t, streams[0].claims, MaxWatched, "after renewing 100,000 claims")
 	for i := range 300 {
-		w = table.Watch(nil)
+		w = table.Watch()
 		streams = append(streams, w)
 		renewed(w, request(i*pageSize)...)
 	}
@@ -110,7 +110,7 @@ func TestT6PollRate(t *testing.T) {
 			defer close(done)
 			table.Run(ctx)
 		}()
-		w := table.Watch(nil)
+		w := table.Watch()
 		for i := range 10_000 {
 			renewed(w, claimNumber(i))
 		}
@@ -140,7 +140,7 @@ func TestT6PollRate(t *testing.T) {
 // A revocation that races with a renewal is reported exactly once.
 func TestT6RevocationDuringRenewal(t *testing.T) {
 	table := newTestTable(t)
-	w := table.Watch(nil)
+	w := table.Watch()
 	item := claimNumber(1)
 	held := storage.HeldClaim{Ref: item.Ref, Token: item.Token}
 	lost := storage.RenewResult{Items: []storage.Renewed{{Status: storage.ItemLost}}, Now: time.Now()}
@@ -169,48 +169,29 @@ func TestT6RevocationDuringRenewal(t *testing.T) {
 	require.Len(t, revocations(w), 1)
 }
 
-// A worker can renew a claim before the stream has recorded its delivery. The watch must keep the
-// renewed lease end, because release_on_close releases only leases that still have that end.
-func TestT3RenewalBeforeAfterSend(t *testing.T) {
-	w := newTestTable(t).Watch(nil)
-	item, now := claimNumber(1), time.Now()
-	delivered := []storage.Claimed{{Message: storage.Message{Ref: item.Ref, LeaseEnd: now.Add(time.Minute)}, Token: item.Token}}
-	w.BeforeSend(delivered)
-	renewed(w, item)
-	want := w.Held()
-	require.Len(t, want, 1)
-	w.AfterSend(delivered, now, now, nil)
-	require.Equal(t, want, w.Held())
-}
-
 func revocations(w *Watch) []Revocation {
 	rs, _ := w.Revocations()
 	return rs
 }
 
-func TestT3ExpiryFreesOutstandingBytes(t *testing.T) {
+func TestT6ExpiredClaimsAreNoLongerWatched(t *testing.T) {
 	for name, between := range map[string]func(*Table){
 		"active lease":                   func(*Table) {},
 		"lease ended without the stream": func(table *Table) { table.Ended(ref(1)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				table, freed, start := New(Config{Now: time.Now}), make(chan struct{}, 1), time.Now()
-				w := table.Watch(freed)
-				ms := []storage.Claimed{{Message: storage.Message{Ref: ref(1), Payload: make([]byte, 8), LeaseEnd: start.Add(time.Minute)}}}
-				table.Granted(ms, start)
-				w.BeforeSend(ms)
-				w.AfterSend(ms, start, start, nil)
+				table := New(Config{Now: time.Now})
+				w := table.Watch()
+				table.Granted([]storage.Claimed{{Message: storage.Message{Ref: ref(1), LeaseEnd: time.Now().Add(time.Hour)}}}, time.Now())
+				renewed(w, storage.Renewal{Ref: ref(1)})
 				between(table)
-				room, ok := w.Room(10, 3)
-				require.EqualValues(t, 2, room)
-				require.False(t, ok)
+				time.Sleep(time.Hour - time.Millisecond)
 				require.Len(t, w.Held(), 1)
 
-				<-freed
-				require.Equal(t, time.Minute, time.Since(start))
-				_, ok = w.Room(10, 3)
-				require.True(t, ok)
+				time.Sleep(time.Millisecond)
+				synctest.Wait()
+				require.Empty(t, w.Held())
 				require.Empty(t, revocations(w))
 				require.Empty(t, table.entries)
 			})
@@ -221,7 +202,7 @@ func TestT3ExpiryFreesOutstandingBytes(t *testing.T) {
 // A renewal can still be running when its stream ends. It must not add claims to the closed watch.
 func TestClosedWatchAcceptsNoClaims(t *testing.T) {
 	table := newTestTable(t)
-	w := table.Watch(nil)
+	w := table.Watch()
 	w.Close()
 	renewed(w, claimNumber(1))
 	require.Zero(t, table.Watched())
@@ -233,10 +214,10 @@ func TestForgedTokensOnOneMessageAreBounded(t *testing.T) {
 	for i := range forged {
 		forged[i] = storage.Renewal{Ref: valid.Ref, Token: claimNumber(i + 1).Token}
 	}
-	table.Watch(nil).BeforeRenew(forged)
+	table.Watch().BeforeRenew(forged)
 	require.Less(t, table.Watched(), 10)
 
-	holder := table.Watch(nil)
+	holder := table.Watch()
 	renewed(holder, valid)
 	require.Len(t, holder.Held(), 1, "other streams are unaffected")
 }

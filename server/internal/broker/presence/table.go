@@ -4,19 +4,17 @@ package presence
 
 import (
 	"maps"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
 const (
-	// Linger is how long a worker stays in the table after its last request. A worker that closes
-	// its stream or cancels its claim request is removed without this delay.
+	// Linger is how long a worker stays in the table after its last request. A worker that cancels
+	// its claim request is removed without this delay.
 	Linger = 30 * time.Second
 	// maxLingering limits the table entries that have no request in progress. Entries with a
 	// request in progress need no limit here, because the server already limits concurrent claim
-	// requests and streams.
+	// requests.
 	maxLingering = 5000
 )
 
@@ -60,9 +58,8 @@ type Table struct {
 type Entry struct {
 	table    *Table
 	key      Key
-	requests int             // claims and streams in progress
-	slots    int64           // messages requested by those claims
-	credits  []*atomic.Int64 // messages that each of those streams can still accept
+	requests int   // claims in progress
+	slots    int64 // messages requested by those claims
 	position int64
 	seen     time.Time
 }
@@ -87,21 +84,6 @@ func (e *Entry) EndClaim(slots int, cancelled bool) {
 	defer e.table.mu.Unlock()
 	e.slots -= int64(slots)
 	e.table.end(e, !cancelled)
-}
-
-// BeginStream records the start of a Work stream. The caller must call end when the stream closes.
-// The credit argument holds the number of additional messages that the worker is ready to receive.
-func (t *Table) BeginStream(k Key, credit *atomic.Int64) (end func()) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	e := t.begin(k)
-	e.credits = append(e.credits, credit)
-	return func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		e.credits = slices.DeleteFunc(e.credits, func(c *atomic.Int64) bool { return c == credit })
-		t.end(e, false)
-	}
 }
 
 // Renewed records that a connection renewed the lease of the message at the given position.
@@ -163,9 +145,6 @@ func (t *Table) list(queue string) (list []Activity, incomplete bool) {
 			continue
 		}
 		a := Activity{Key: k, Connected: e.requests > 0, FreeSlots: e.slots, Position: e.position}
-		for _, credit := range e.credits {
-			a.FreeSlots += credit.Load()
-		}
 		if !a.Connected {
 			a.Idle = now.Sub(e.seen)
 		}

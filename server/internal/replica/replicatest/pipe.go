@@ -3,16 +3,19 @@ package replicatest
 import (
 	"context"
 	"sync/atomic"
-	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/internal/access"
+	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker"
+	"github.com/queuebox/queuebox/storage"
 )
 
 // Pipe is an unbuffered in-memory Stream.
-type Pipe[R any] struct {
-	Requests  chan *R
-	Responses chan *broker.StreamResponse
+type Pipe struct {
+	Requests  chan *broker.HeartbeatRequest
+	Responses chan *broker.HeartbeatResponse
 	// Recvs and Sends count the Recv and Send calls that have started.
 	Recvs, Sends atomic.Int64
 	done         <-chan struct{}
@@ -20,20 +23,19 @@ type Pipe[R any] struct {
 	Result       chan error
 }
 
-// OpenPipe runs a stream handler on a new Pipe.
-func OpenPipe[R any](t *testing.T, run func(context.Context, access.Caller, broker.Stream[R]) error) *Pipe[R] {
-	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	p := &Pipe[R]{Requests: make(chan *R), Responses: make(chan *broker.StreamResponse), done: ctx.Done(), Cancel: cancel, Result: make(chan error, 1)}
+// OpenPipe opens a Heartbeat stream for c.
+func (h *Replica) OpenPipe(c access.Caller) *Pipe {
+	ctx, cancel := context.WithCancel(h.T.Context())
+	p := &Pipe{Requests: make(chan *broker.HeartbeatRequest), Responses: make(chan *broker.HeartbeatResponse), done: ctx.Done(), Cancel: cancel, Result: make(chan error, 1)}
 	go func() {
 		defer cancel()
-		p.Result <- run(ctx, access.Caller{}, p)
+		p.Result <- h.Heartbeat(ctx, c, p)
 	}()
 	return p
 }
 
 // Recv implements broker.Stream.
-func (p *Pipe[R]) Recv() (*R, error) {
+func (p *Pipe) Recv() (*broker.HeartbeatRequest, error) {
 	p.Recvs.Add(1)
 	select {
 	case r := <-p.Requests:
@@ -44,7 +46,7 @@ func (p *Pipe[R]) Recv() (*R, error) {
 }
 
 // Send implements broker.Stream.
-func (p *Pipe[R]) Send(r *broker.StreamResponse) error {
+func (p *Pipe) Send(r *broker.HeartbeatResponse) error {
 	p.Sends.Add(1)
 	select {
 	case p.Responses <- r:
@@ -55,16 +57,16 @@ func (p *Pipe[R]) Send(r *broker.StreamResponse) error {
 }
 
 // RoundTrip sends a request and returns the next response.
-func (p *Pipe[R]) RoundTrip(r *R) *broker.StreamResponse {
+func (p *Pipe) RoundTrip(r *broker.HeartbeatRequest) *broker.HeartbeatResponse {
 	p.Requests <- r
 	return <-p.Responses
 }
 
-// OpenWork opens a Work session on queue "q" and returns once it is waiting for its second request.
-func (h *Replica) OpenWork() *Pipe[broker.WorkRequest] {
+// OpenHeartbeat opens a stream with ReleaseOnClose, and renews a claim of queue "q" on it.
+func (h *Replica) OpenHeartbeat(c access.Caller, m storage.Claimed) *Pipe {
 	h.T.Helper()
-	p := OpenPipe(h.T, h.Work)
-	p.Requests <- &broker.WorkRequest{Start: &broker.WorkStart{Queue: "q", ReleaseOnClose: true}}
-	h.Eventually("the session is reading", func() bool { return p.Recvs.Load() == 2 })
+	p := h.OpenPipe(c)
+	req := &broker.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []broker.Renewal{{Claim: api.RefOf(m)}}, ReleaseOnClose: true}
+	require.NoError(h.T, p.RoundTrip(req).Renewed.Items[0].Err)
 	return p
 }

@@ -33,17 +33,17 @@ type command struct {
 	Lease       milliseconds `json:"lease_ms"`
 	Wait        milliseconds `json:"wait_ms"`
 
-	Tracing, Commit, Poll bool
-	Autocommit            bool
-	Max                   int
-	Message               message
-	Messages              []message
-	Members               []member
-	Database              database
-	Queues                []workQueue
-	Settings              *settings
-	Background            bool
-	GenerateKeys          *bool `json:"generate_keys"`
+	Tracing, Commit bool
+	Autocommit      bool
+	Max             int
+	Message         message
+	Messages        []message
+	Members         []member
+	Database        database
+	Queues          []workQueue
+	Settings        *settings
+	Background      bool
+	GenerateKeys    *bool `json:"generate_keys"`
 
 	Name, Cron string
 	TimeZone   string       `json:"time_zone"`

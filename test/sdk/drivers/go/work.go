@@ -27,9 +27,6 @@ type step struct {
 
 func (d *driver) work(ctx context.Context, c *command) error {
 	config := queuebox.WorkerConfig{Lease: c.Lease.duration(), HandlerTimeout: c.Timeout.duration(), StopTimeout: c.StopTimeout.duration()}
-	if c.Poll {
-		config.Delivery = queuebox.DeliverPoll
-	}
 	if c.Background {
 		config.OnFailure = func(err error) { emit(object{"event": "failed", "error": describe(err)}) }
 	}

@@ -77,7 +77,7 @@ class ProducerServiceServicer(object):
 
     def Cancel(self, request, context):
         """Cancel cancels a pending message. If the message is claimed, the server asks the worker to
-        stop, either on the worker's Work or Heartbeat stream or in the response to its next lease
+        stop, either on the worker's Heartbeat stream or in the response to its next lease
         renewal. The worker may still complete the message.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -326,16 +326,16 @@ class BatchSettleResponse(_message.Message):
     def __init__(self, results: _Optional[_Iterable[_Union[SettleResult, _Mapping]]] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("sequence", "queue", "worker_id", "renewals")
+    __slots__ = ("sequence", "queue", "renewals", "release_on_close")
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
-    WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     RENEWALS_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_ON_CLOSE_FIELD_NUMBER: _ClassVar[int]
     sequence: int
     queue: str
-    worker_id: str
     renewals: _containers.RepeatedCompositeFieldContainer[RenewItem]
-    def __init__(self, sequence: _Optional[int] = ..., queue: _Optional[str] = ..., worker_id: _Optional[str] = ..., renewals: _Optional[_Iterable[_Union[RenewItem, _Mapping]]] = ...) -> None: ...
+    release_on_close: bool
+    def __init__(self, sequence: _Optional[int] = ..., queue: _Optional[str] = ..., renewals: _Optional[_Iterable[_Union[RenewItem, _Mapping]]] = ..., release_on_close: bool = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("sequence", "results", "revocations", "draining", "server_time")
@@ -360,51 +360,3 @@ class Revocation(_message.Message):
     claim_token: str
     claim_lost: bool
     def __init__(self, message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., claim_lost: bool = ...) -> None: ...
-
-class WorkRequest(_message.Message):
-    __slots__ = ("start", "credit", "settlements", "renewals", "sequence")
-    START_FIELD_NUMBER: _ClassVar[int]
-    CREDIT_FIELD_NUMBER: _ClassVar[int]
-    SETTLEMENTS_FIELD_NUMBER: _ClassVar[int]
-    RENEWALS_FIELD_NUMBER: _ClassVar[int]
-    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
-    start: WorkStart
-    credit: int
-    settlements: _containers.RepeatedCompositeFieldContainer[SettleItem]
-    renewals: _containers.RepeatedCompositeFieldContainer[RenewItem]
-    sequence: int
-    def __init__(self, start: _Optional[_Union[WorkStart, _Mapping]] = ..., credit: _Optional[int] = ..., settlements: _Optional[_Iterable[_Union[SettleItem, _Mapping]]] = ..., renewals: _Optional[_Iterable[_Union[RenewItem, _Mapping]]] = ..., sequence: _Optional[int] = ...) -> None: ...
-
-class WorkStart(_message.Message):
-    __slots__ = ("queue", "worker_id", "lease_ms", "max_outstanding_bytes", "release_on_close")
-    QUEUE_FIELD_NUMBER: _ClassVar[int]
-    WORKER_ID_FIELD_NUMBER: _ClassVar[int]
-    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
-    MAX_OUTSTANDING_BYTES_FIELD_NUMBER: _ClassVar[int]
-    RELEASE_ON_CLOSE_FIELD_NUMBER: _ClassVar[int]
-    queue: str
-    worker_id: str
-    lease_ms: int
-    max_outstanding_bytes: int
-    release_on_close: bool
-    def __init__(self, queue: _Optional[str] = ..., worker_id: _Optional[str] = ..., lease_ms: _Optional[int] = ..., max_outstanding_bytes: _Optional[int] = ..., release_on_close: bool = ...) -> None: ...
-
-class WorkResponse(_message.Message):
-    __slots__ = ("sequence", "deliveries", "settle_results", "renew_results", "revocations", "draining", "server_time", "queue_unknown")
-    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
-    DELIVERIES_FIELD_NUMBER: _ClassVar[int]
-    SETTLE_RESULTS_FIELD_NUMBER: _ClassVar[int]
-    RENEW_RESULTS_FIELD_NUMBER: _ClassVar[int]
-    REVOCATIONS_FIELD_NUMBER: _ClassVar[int]
-    DRAINING_FIELD_NUMBER: _ClassVar[int]
-    SERVER_TIME_FIELD_NUMBER: _ClassVar[int]
-    QUEUE_UNKNOWN_FIELD_NUMBER: _ClassVar[int]
-    sequence: int
-    deliveries: _containers.RepeatedCompositeFieldContainer[ClaimedMessage]
-    settle_results: _containers.RepeatedCompositeFieldContainer[SettleResult]
-    renew_results: _containers.RepeatedCompositeFieldContainer[RenewResult]
-    revocations: _containers.RepeatedCompositeFieldContainer[Revocation]
-    draining: bool
-    server_time: _timestamp_pb2.Timestamp
-    queue_unknown: bool
-    def __init__(self, sequence: _Optional[int] = ..., deliveries: _Optional[_Iterable[_Union[ClaimedMessage, _Mapping]]] = ..., settle_results: _Optional[_Iterable[_Union[SettleResult, _Mapping]]] = ..., renew_results: _Optional[_Iterable[_Union[RenewResult, _Mapping]]] = ..., revocations: _Optional[_Iterable[_Union[Revocation, _Mapping]]] = ..., draining: bool = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., queue_unknown: bool = ...) -> None: ...

@@ -10,7 +10,11 @@ class WorkerServiceStub(object):
 
     To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
     same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
-    CLAIM_LOST and change nothing.
+    CLAIM_LOST and change nothing. If the message or its queue was deleted, they fail with
+    MESSAGE_NOT_FOUND, which also ends the claim.
+
+    A failed call reports its reason in google.rpc.ErrorInfo, and as text in the trailer
+    "queuebox-reason".
     """
 
     def __init__(self, channel):
@@ -64,11 +68,6 @@ class WorkerServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_worker__service__pb2.HeartbeatRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_worker__service__pb2.HeartbeatResponse.FromString,
                 )
-        self.Work = channel.stream_stream(
-                '/queuebox.v1.WorkerService/Work',
-                request_serializer=queuebox_dot_v1_dot_worker__service__pb2.WorkRequest.SerializeToString,
-                response_deserializer=queuebox_dot_v1_dot_worker__service__pb2.WorkResponse.FromString,
-                )
 
 
 class WorkerServiceServicer(object):
@@ -76,7 +75,11 @@ class WorkerServiceServicer(object):
 
     To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
     same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
-    CLAIM_LOST and change nothing.
+    CLAIM_LOST and change nothing. If the message or its queue was deleted, they fail with
+    MESSAGE_NOT_FOUND, which also ends the claim.
+
+    A failed call reports its reason in google.rpc.ErrorInfo, and as text in the trailer
+    "queuebox-reason".
     """
 
     def Claim(self, request, context):
@@ -140,17 +143,10 @@ class WorkerServiceServicer(object):
     def Heartbeat(self, request_iterator, context):
         """Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
         and cancellation requests, and to warn that it is about to close the stream (draining). Closing
-        the stream does not affect any lease.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
+        the stream does not affect any lease, unless release_on_close was set.
 
-    def Work(self, request_iterator, context):
-        """Work delivers messages as they become claimable, up to the number that the worker has requested
-        (its credit). The stream also accepts settlements and renewals, and survives a database outage
-        of up to 30 seconds. To finish, close the sending side of the stream (a half-close). The server
-        then stops delivering and responds to the requests already sent.
+        The server sends its response headers when the stream opens, so a client may wait for them before
+        it sends. Requests are processed one at a time, in order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -204,11 +200,6 @@ def add_WorkerServiceServicer_to_server(servicer, server):
                     request_deserializer=queuebox_dot_v1_dot_worker__service__pb2.HeartbeatRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_worker__service__pb2.HeartbeatResponse.SerializeToString,
             ),
-            'Work': grpc.stream_stream_rpc_method_handler(
-                    servicer.Work,
-                    request_deserializer=queuebox_dot_v1_dot_worker__service__pb2.WorkRequest.FromString,
-                    response_serializer=queuebox_dot_v1_dot_worker__service__pb2.WorkResponse.SerializeToString,
-            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'queuebox.v1.WorkerService', rpc_method_handlers)
@@ -221,7 +212,11 @@ class WorkerService(object):
 
     To settle a claim, call Complete, Retry, DeadLetter or Release. Each is safe to retry with the
     same claim_token. If the lease has expired or was revoked, renewals and settlements fail with
-    CLAIM_LOST and change nothing.
+    CLAIM_LOST and change nothing. If the message or its queue was deleted, they fail with
+    MESSAGE_NOT_FOUND, which also ends the claim.
+
+    A failed call reports its reason in google.rpc.ErrorInfo, and as text in the trailer
+    "queuebox-reason".
     """
 
     @staticmethod
@@ -374,22 +369,5 @@ class WorkerService(object):
         return grpc.experimental.stream_stream(request_iterator, target, '/queuebox.v1.WorkerService/Heartbeat',
             queuebox_dot_v1_dot_worker__service__pb2.HeartbeatRequest.SerializeToString,
             queuebox_dot_v1_dot_worker__service__pb2.HeartbeatResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
-
-    @staticmethod
-    def Work(request_iterator,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.stream_stream(request_iterator, target, '/queuebox.v1.WorkerService/Work',
-            queuebox_dot_v1_dot_worker__service__pb2.WorkRequest.SerializeToString,
-            queuebox_dot_v1_dot_worker__service__pb2.WorkResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

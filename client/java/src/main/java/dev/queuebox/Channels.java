@@ -52,8 +52,8 @@ final class Channels {
       return Grpc.newChannelBuilder(Resolver.target(address), security)
           .userAgent("queuebox-java/0.1.0")
           .maxInboundMessageSize(36 << 20)
-          .keepAliveTime(30, SECONDS)
-          .keepAliveTimeout(10, SECONDS)
+          .keepAliveTime(10, SECONDS)
+          .keepAliveTimeout(5, SECONDS)
           .disableServiceConfigLookUp()
           .intercept(options.interceptors)
           .build();

@@ -117,7 +117,7 @@ final class Checkpoints {
             transport.callAsync(
                 WorkerServiceGrpc.getRenewMethod(),
                 request,
-                lease.requestTimeoutMs(),
+                Lease.CALL_TIMEOUT_MS,
                 Runnable::run,
                 response::complete,
                 response::completeExceptionally));

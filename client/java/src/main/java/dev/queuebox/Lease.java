@@ -15,6 +15,12 @@ import org.slf4j.LoggerFactory;
  * The state of one claim. It is shared by the handler, the {@link Renewer} and the {@link Settler}.
  */
 final class Lease {
+  /**
+   * Limits one renewal or settlement request. A shorter limit would discard the successes of a slow
+   * database, and keepalive pings detect a dead connection.
+   */
+  static final long CALL_TIMEOUT_MS = 10_000;
+
   private static final int ROOM_RETRIES = 30;
   private static final Logger log = LoggerFactory.getLogger(Worker.class);
 
@@ -57,7 +63,9 @@ final class Lease {
     deadline = sent + durationMs;
     long now = Threads.now();
     confirmBy = now + durationMs;
-    nextRenewal = certain() ? now + Math.min(firstRenewalMs(), (deadline - now) / 2) : now;
+    // The interval counts from the request, so after a long poll it has already passed.
+    long delay = Math.min(firstRenewalMs(), Math.max(sent + durationMs / 3 - now, 100));
+    nextRenewal = certain() ? now + Math.min(delay, (deadline - now) / 2) : now;
   }
 
   String id() {
@@ -75,10 +83,6 @@ final class Lease {
   /** The first renewal is early, because a stream reports only on claims that it has renewed. */
   long firstRenewalMs() {
     return Math.min(1000, durationMs / 3);
-  }
-
-  long requestTimeoutMs() {
-    return Threads.clamp(durationMs / 4, 500, 10_000);
   }
 
   long retryDelayMs(int failures, QueueBoxException error) {

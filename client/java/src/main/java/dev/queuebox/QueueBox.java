@@ -44,7 +44,7 @@ public final class QueueBox implements AutoCloseable {
     tracing = options.tracing;
     generateKeys = options.generateKeys;
     workerId = options.workerId == null ? defaultWorkerId() : options.workerId;
-    renewer = new Renewer(transport, workerId);
+    renewer = new Renewer(transport);
     settler = new Settler(transport);
     declarer = new Declarer(transport);
     transactions = new Transactions(tracing, options.dialect, options.schema, options.recorder);

@@ -29,16 +29,14 @@ final class Renewer {
   private static final long NEVER = Long.MAX_VALUE;
 
   private final Transport transport;
-  private final String workerId;
   private final ScheduledThreadPoolExecutor loop = Threads.eventLoop("renewer");
   private final Map<String, Lease> byToken = new ConcurrentHashMap<>();
   private HeartbeatStream stream;
   private Future<?> timer;
   private long wakeTime = NEVER;
 
-  Renewer(Transport transport, String workerId) {
+  Renewer(Transport transport) {
     this.transport = transport;
-    this.workerId = workerId;
   }
 
   void add(List<Lease> leases) {
@@ -111,10 +109,8 @@ final class Renewer {
 
   private void send(List<Lease> batch) {
     var items = new ArrayList<RenewItem>();
-    long timeoutMs = NEVER;
     for (Lease lease : batch) {
       items.add(RenewItem.newBuilder().setMessageId(lease.id()).setClaimToken(lease.token).build());
-      timeoutMs = Math.min(timeoutMs, lease.requestTimeoutMs());
     }
     String queue = batch.get(0).queue();
     long sent = Threads.now();
@@ -124,7 +120,7 @@ final class Renewer {
       transport.callAsync(
           WorkerServiceGrpc.getBatchRenewMethod(),
           request,
-          timeoutMs,
+          Lease.CALL_TIMEOUT_MS,
           loop,
           response -> onResults(batch, response.getResultsList(), sent, false),
           onFailure);
@@ -132,10 +128,13 @@ final class Renewer {
     }
     if (stream == null) {
       stream = new HeartbeatStream(transport, loop, this::onRevocation, this::onStreamClosed);
+      // A ping needs no database, so its timeout soon ends a stream that a proxy holds back.
+      long timeoutMs = Math.max(batch.get(0).durationMs / 4, 500);
+      stream.send(HeartbeatRequest.newBuilder(), timeoutMs, results -> {}, error -> {});
     }
     stream.send(
-        HeartbeatRequest.newBuilder().setQueue(queue).setWorkerId(workerId).addAllRenewals(items),
-        timeoutMs,
+        HeartbeatRequest.newBuilder().setQueue(queue).addAllRenewals(items),
+        Lease.CALL_TIMEOUT_MS,
         results -> onResults(batch, results, sent, true),
         onFailure);
   }

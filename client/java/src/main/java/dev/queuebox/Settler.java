@@ -109,15 +109,13 @@ final class Settler {
 
   private void send(List<Pending> batch, Runnable onReturn) {
     var request = BatchSettleRequest.newBuilder();
-    long timeoutMs = Long.MAX_VALUE;
     for (Pending pending : batch) {
       request.addItems(pending.item);
-      timeoutMs = Math.min(timeoutMs, pending.lease.requestTimeoutMs());
     }
     transport.callAsync(
         WorkerServiceGrpc.getBatchSettleMethod(),
         request.build(),
-        timeoutMs,
+        Lease.CALL_TIMEOUT_MS,
         loop,
         response -> {
           onReturn.run();

@@ -12,11 +12,11 @@ import (
 )
 
 func (s *workerService) Heartbeat(stream queueboxv1.WorkerService_HeartbeatServer) error {
+	// Some generated clients, such as Rust's tonic, cannot send until they have received the headers.
+	if err := stream.SendHeader(nil); err != nil {
+		return err
+	}
 	return s.broker.Heartbeat(stream.Context(), s.caller(stream.Context()), heartbeatStream{s, stream})
-}
-
-func (s *workerService) Work(stream queueboxv1.WorkerService_WorkServer) error {
-	return s.broker.Work(stream.Context(), s.caller(stream.Context()), workStream{s, stream})
 }
 
 // heartbeatStream adapts a gRPC stream to broker.Stream. That interface requires a pending Recv or
@@ -29,49 +29,19 @@ type heartbeatStream struct {
 func (s heartbeatStream) Recv() (*broker.HeartbeatRequest, error) {
 	req, err := s.stream.Recv()
 	if err != nil {
-		return nil, err
+		return nil, markDisconnect(err)
 	}
 	return &broker.HeartbeatRequest{
-		Sequence: req.GetSequence(), Queue: req.GetQueue(), WorkerID: req.GetWorkerId(), Renewals: convertAll(req.GetRenewals(), fromRenewal),
+		Sequence:       req.GetSequence(),
+		Queue:          req.GetQueue(),
+		Renewals:       convertAll(req.GetRenewals(), fromRenewal),
+		ReleaseOnClose: req.GetReleaseOnClose(),
 	}, nil
 }
 
-func (s heartbeatStream) Send(r *broker.StreamResponse) error {
-	return s.stream.Send(&queueboxv1.HeartbeatResponse{
+func (s heartbeatStream) Send(r *broker.HeartbeatResponse) error {
+	return markDisconnect(s.stream.Send(&queueboxv1.HeartbeatResponse{
 		Sequence: r.Sequence, Results: s.service.toRenewResults(s.stream.Context(), r.Renewed),
-		Revocations: convertAll(r.Revocations, toRevocation), Draining: r.Draining, ServerTime: toTime(r.Now),
-	})
-}
-
-// workStream is the equivalent of heartbeatStream for Work.
-type workStream struct {
-	service *workerService
-	stream  queueboxv1.WorkerService_WorkServer
-}
-
-func (s workStream) Recv() (*broker.WorkRequest, error) {
-	req, err := s.stream.Recv()
-	if err != nil {
-		return nil, markDisconnect(err)
-	}
-	out := &broker.WorkRequest{
-		Sequence: req.GetSequence(), Credit: int(req.GetCredit()),
-		Settlements: convertAll(req.GetSettlements(), fromSettleItem), Renewals: convertAll(req.GetRenewals(), fromRenewal),
-	}
-	if start := req.GetStart(); start != nil {
-		out.Start = &broker.WorkStart{
-			Queue: start.GetQueue(), WorkerID: start.GetWorkerId(), Lease: fromMillis(start.GetLeaseMs()),
-			MaxOutstandingBytes: start.GetMaxOutstandingBytes(), ReleaseOnClose: start.GetReleaseOnClose(),
-		}
-	}
-	return out, nil
-}
-
-func (s workStream) Send(r *broker.StreamResponse) error {
-	ctx := s.stream.Context()
-	return markDisconnect(s.stream.Send(&queueboxv1.WorkResponse{
-		Sequence: r.Sequence, Deliveries: toClaims(&r.Deliveries), QueueUnknown: r.QueueUnknown,
-		SettleResults: s.service.toSettleResults(ctx, r.Settled), RenewResults: s.service.toRenewResults(ctx, r.Renewed),
 		Revocations: convertAll(r.Revocations, toRevocation), Draining: r.Draining, ServerTime: toTime(r.Now),
 	}))
 }
