@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 	"github.com/queuebox/queuebox/client/go/internal/stuck"
-	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
 var (
@@ -27,12 +27,12 @@ var (
 //
 //nolint:contextcheck // a settlement must outlive the handler's context
 func (r *run) attempt(ctx context.Context, h *Handle, watch *stuck.Watch) {
-	d := decision{outcome: OutcomeRetried, text: errGoexit.Error(), err: errGoexit}
+	d := decision.Decision{Action: decision.Retry, Text: errGoexit.Error(), Err: errGoexit}
 	settleCtx := r.settleCtx
 	if tracer := r.client.tracer; tracer != nil {
 		var end func(error)
 		ctx, end = tracer.StartProcess(ctx, h.Message())
-		defer func() { end(d.err) }()
+		defer func() { end(d.Err) }()
 		// Derive settleCtx from ctx, so that the settlement's span is a child of the handler's
 		// span. Propagate cancellation from r.settleCtx only, not from the handler's context.
 		var cancel context.CancelCauseFunc
@@ -53,8 +53,9 @@ func (r *run) attempt(ctx context.Context, h *Handle, watch *stuck.Watch) {
 		watch.Returned() // a slow settlement is not a stuck handler
 		if v := recover(); v != nil {
 			text := panicText(v)
-			d = retryDecision(&panicError{text})
-			d.text = wireText(d.text + errtext.PanicFrames())
+			d = decision.For(&panicError{text})
+			d.PlainError = false // a panic counts even during shutdown
+			d.Text = wireText(d.Text + errtext.PanicFrames())
 			r.logger.ErrorContext(ctx, "handler panicked", "message_id", h.message.ID, "attempt", h.message.Attempt,
 				"panic", text, "stack", string(debug.Stack()))
 		}
@@ -62,10 +63,10 @@ func (r *run) attempt(ctx context.Context, h *Handle, watch *stuck.Watch) {
 			r.settle(settleCtx, h, &d)
 		} else {
 			<-timedOut
-			d.err = ErrHandlerTimeout
+			d.Err = ErrHandlerTimeout
 		}
 	}()
-	d = decide(route.handler(ctx, h))
+	d = decision.For(route.handler(ctx, h))
 }
 
 // route is the handler of a task, or that of a queue's messages without a task.
@@ -84,7 +85,7 @@ func (r *run) routeFor(ctx context.Context, h *Handle) route {
 	if found, ok := r.routes[AnyTask]; ok && task != "" {
 		return found
 	}
-	err := &unhandledError{task}
+	err := &decision.UnhandledError{Task: task}
 	r.client.warnUnhandled(ctx, r.logger, r.config.Queue, err)
 	return route{handler: func(context.Context, *Handle) error { return err }, timeout: NoTimeout}
 }
@@ -98,7 +99,7 @@ func (r *run) timeOut(ctx context.Context, h *Handle, timeout time.Duration) {
 	h.cancelHandler(cause)
 	var retry func()
 	retry = func() {
-		_, err := h.Retry(ctx, RetryOptions{Error: cause.Error()})
+		_, err := h.retry(ctx, cause.Error(), 0)
 		if errors.Is(err, ErrAlreadySettled) {
 			h.whenHeld(retry) // the handler has just begun its own settlement, which may fail
 		} else if err != nil {
@@ -110,48 +111,48 @@ func (r *run) timeOut(ctx context.Context, h *Handle, timeout time.Duration) {
 }
 
 // settle completes, retries, dead-letters or releases h, according to the handler's decision.
-func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
+func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 	if h.done() {
 		// The handler settled the claim, the claim was lost, or shutdown released it.
-		if d.err != nil {
-			r.logger.WarnContext(ctx, "handler failed after its claim ended", d.logAttributes(h)...)
+		if d.Err != nil {
+			r.logger.WarnContext(ctx, "handler failed after its claim ended", logAttributes(h, d)...)
 		}
 		return
 	}
-	if d.outcome == OutcomeCompleted && h.wasDetached() {
+	if d.Action == decision.Complete && h.wasDetached() {
 		// The handler tried to settle the message in its own database transaction. The message is
 		// still unsettled, which means that the transaction rolled back. Retry the message, because
 		// completing it would report success for writes that were never committed.
-		*d = decide(errRolledBack)
+		*d = decision.For(errRolledBack)
 	}
 	var (
 		settled Settled
 		err     error
 	)
 	switch {
-	case d.outcome == OutcomeCompleted:
+	case d.Action == decision.Complete:
 		settled, err = r.complete(ctx, h)
-	case d.outcome == OutcomeDead:
-		settled, err = h.DeadLetter(ctx, d.code, d.text)
-	case d.unhandled:
-		settled, err = h.releaseUnhandled(ctx, d.text)
-	case d.outcome == OutcomeReleased:
-		settled, err = h.Release(ctx, d.delay)
-	case d.plainError && r.handlerCtx.Err() != nil:
+	case d.Action == decision.DeadLetter:
+		settled, err = h.deadLetter(ctx, d.Code, d.Text)
+	case d.Unhandled:
+		settled, err = h.releaseUnhandled(ctx, d.Text)
+	case d.Action == decision.Release:
+		settled, err = h.Release(ctx, d.Delay)
+	case d.PlainError && r.handlerCtx.Err() != nil:
 		// Shutdown interrupted the handler. Release the message so that this delivery does not
 		// count toward its attempt limit. Interruptions are normal during shutdown, so do not log a
 		// warning; run.stop logs the number of released messages.
 		settled, err = h.Release(ctx, 0)
 		if err == nil {
 			r.released.Add(1)
-			r.logger.DebugContext(ctx, "handler interrupted by shutdown; message released", d.logAttributes(h)...)
+			r.logger.DebugContext(ctx, "handler interrupted by shutdown; message released", logAttributes(h, d)...)
 			return
 		}
 	default:
-		settled, err = h.Retry(ctx, RetryOptions{Delay: d.delay, Error: d.text})
+		settled, err = h.retry(ctx, d.Text, d.Delay)
 	}
-	if d.err != nil {
-		attributes := d.logAttributes(h)
+	if d.Err != nil {
+		attributes := logAttributes(h, d)
 		if err == nil {
 			attributes = append(attributes, "outcome", settled.Outcome)
 		}
@@ -169,10 +170,10 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 	}
 	// The settlement was rejected. Settle differently, so that the message need not wait for its
 	// lease to expire. If a follow-up can never be stored, a retry would only repeat side effects.
-	if _, followUps := h.output(); d.outcome == OutcomeCompleted && len(followUps) > 0 && unstorable(err) {
-		_, err = h.DeadLetter(ctx, ReasonCodeInvalidFollowUp, err.Error())
+	if _, followUps := h.output(); d.Action == decision.Complete && len(followUps) > 0 && unstorable(err) {
+		_, err = h.deadLetter(ctx, ReasonCodeInvalidFollowUp, err.Error())
 	} else {
-		_, err = h.Retry(ctx, RetryOptions{Error: err.Error()})
+		_, err = h.retry(ctx, err.Error(), 0)
 	}
 	if err != nil {
 		r.logSettleError(h, err)
@@ -208,7 +209,7 @@ func blamesResult(h *Handle, err error) bool {
 // completeWhenRoom completes h. While it waits for room for the follow-ups, the lease is renewed.
 func (r *run) completeWhenRoom(ctx context.Context, h *Handle) (Settled, error) {
 	for retries := 0; ; retries++ {
-		settled, err := h.Complete(ctx, func(req *queueboxv1.CompleteRequest) { req.ResultError = h.droppedResult() })
+		settled, err := h.Complete(ctx)
 		var e *Error
 		if !errors.As(err, &e) || !e.noRoom() || retries == roomRetries || h.done() {
 			return settled, err
@@ -233,13 +234,13 @@ func unstorable(err error) bool {
 }
 
 // logAttributes returns the slog key-value pairs to log for a failed attempt.
-func (d *decision) logAttributes(h *Handle) []any {
+func logAttributes(h *Handle, d *decision.Decision) []any {
 	attributes := []any{"message_id", h.message.ID, "attempt", h.message.Attempt}
-	if d.code != ReasonCodeDecodeError { // a decoder's error may quote the payload
-		attributes = append(attributes, "error", d.text)
+	if d.Code != ReasonCodeDecodeError { // a decoder's error may quote the payload
+		attributes = append(attributes, "error", d.Text)
 	}
-	if d.outcome == OutcomeDead {
-		attributes = append(attributes, "reason_code", d.code)
+	if d.Action == decision.DeadLetter {
+		attributes = append(attributes, "reason_code", d.Code)
 	}
 	return attributes
 }

@@ -88,7 +88,7 @@ func TestK10_TimeoutDuringATransactionRetriesAfterRollback(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		runFor(t, time.Hour, NewWorker(c, WorkerConfig{Queue: "q", HandlerTimeout: time.Second}), func(_ context.Context, h *Handle) error {
-			claim, err := h.Detach()
+			claim, err := handleAPI{h}.Detach()
 			time.Sleep(2 * time.Second)
 			claim.Resume()
 			time.Sleep(time.Minute)
@@ -260,7 +260,7 @@ func TestK11_ReturnAfterRollbackRetries(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q"}), func(ctx context.Context, h *Handle) error {
-			claim, err := h.Detach()
+			claim, err := handleAPI{h}.Detach()
 			claim.Resume()
 			if h.Message().ID == "m2" {
 				_, err = h.Complete(ctx)
@@ -281,7 +281,7 @@ func TestK7_LateRollbackDoesNotKeepTheLease(t *testing.T) {
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
 			_ = runRaw(ctx, NewWorker(c, WorkerConfig{Queue: "q", StopTimeout: time.Second}), func(_ context.Context, h *Handle) error {
-				claim, err := h.Detach()
+				claim, err := handleAPI{h}.Detach()
 				time.AfterFunc(2*time.Second, claim.Resume)
 				stop()
 				time.Sleep(handlerTime)

@@ -3,6 +3,7 @@ package queuebox
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -50,7 +51,7 @@ type ClaimOptions struct {
 
 // Claim leases up to o.Max messages and returns their handles in the order that they were claimed.
 // It returns as soon as one message is available. If none arrives within o.Wait, it returns nil,
-// nil.
+// nil. If the queue does not exist, the client logs one warning.
 //
 // The caller must settle every handle by reporting an outcome, for example with [Handle.Complete]
 // or [Handle.Retry]. The client renews each lease until the handle is settled, the claim is lost or
@@ -87,9 +88,13 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 	begin := now()
 	pause := retryBackoff{base: 25 * time.Millisecond, limit: time.Second}
 	for {
-		wait := o.remaining(begin)
+		poll := o
+		if o.Wait < 0 && !renewer.polled.Swap(true) {
+			poll.Wait = 0 // a misspelled queue name must not stay unreported for a whole long poll
+		}
+		wait := poll.remaining(begin)
 		sent := now()
-		resp, asked, err := c.claimOnce(ctx, req, o, begin, worker)
+		resp, asked, err := c.claimOnce(ctx, req, poll, begin, worker)
 		if err != nil && ctx.Err() != nil && worker != nil {
 			asked = now()
 			resp, err = worker.recoverClaim(ctx, req)
@@ -110,8 +115,14 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 				return nil, err
 			}
 		}
-		if worker != nil && resp.GetEmptyReason() == queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN {
-			worker.warnUnknownQueue(ctx)
+		if resp.GetEmptyReason() == queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN {
+			renewer.unknownQueue.Do(func() {
+				logger := c.logger.With("queue", o.Queue)
+				if worker != nil {
+					logger = worker.logger
+				}
+				logger.WarnContext(ctx, "queue does not exist; waiting until it is created; check the queue name")
+			})
 		}
 		if o.remaining(begin) <= 0 {
 			return nil, nil
@@ -205,10 +216,20 @@ func (c *Client) checkActive(ctx context.Context) error {
 	if c.lifetime.Err() != nil {
 		return ErrClosed
 	}
-	if err := ctx.Err(); err != nil {
+	if err := contextError(ctx); err != nil {
 		return fmt.Errorf("queuebox: %w", err)
 	}
 	return nil
+}
+
+// contextError returns nil until ctx is done, and then an error that matches both its Err and its
+// cause, such as ErrClaimLost.
+func contextError(ctx context.Context) error {
+	err := ctx.Err()
+	if cause := context.Cause(ctx); err != nil && !errors.Is(err, cause) {
+		return fmt.Errorf("%w: %w", err, cause)
+	}
+	return err
 }
 
 // sleep waits for d. It returns an error early if the client is closed or ctx is done.

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/private"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -25,6 +26,8 @@ import (
 // Use one Client per process. Workers that share a Client have their lease renewals batched
 // together, and never run two handlers for the same message at once.
 type Client struct {
+	privateAPI
+
 	conn     *grpc.ClientConn
 	address  string
 	worker   queueboxv1.WorkerServiceClient
@@ -60,7 +63,7 @@ type Client struct {
 	heartbeat    *heartbeat
 	settler      *settler
 	keysDisabled bool
-	txRecorder   TxRecorder // nil except in tests
+	txRecorder   txRecorder // nil except in tests
 }
 
 // Dial returns a client for target, which is HOST, HOST:PORT or a gRPC target such as
@@ -122,12 +125,12 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		renewers:       make(map[string]*renewer),
 		running:        make(map[runningKey]chan struct{}),
 		keysDisabled:   s.keysDisabled,
-		txRecorder:     s.txRecorder,
 
 		declarations:    make(map[string]declaration),
 		claimSettings:   make(map[string]*QueueSettings),
 		unhandledWarned: make(map[string]time.Time),
 	}
+	c.privateAPI = private.New(clientAPI{c})
 	c.heartbeat = &heartbeat{client: c, renewers: c.allRenewers}
 	c.settler = newSettler(c)
 	c.start(c.logConnectivity)

@@ -78,7 +78,7 @@ type NewMessage struct {
 	groupInherited, batchInherited bool
 }
 
-// Inherited reports whether m is a follow-up from [DetachedClaim.Output] that has inherited its
+// Inherited reports whether m is a follow-up that has inherited its
 // group or its batch. A [Tx] must store both values.
 func (m *NewMessage) Inherited() (group, batch bool) { return m.groupInherited, m.batchInherited }
 

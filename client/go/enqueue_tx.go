@@ -19,15 +19,10 @@ type Tx interface {
 	Insert(ctx context.Context, queue string, ms []NewMessage) error
 }
 
-// TxRecorder takes the place of QueueBox's tables in a test. Package queueboxtest implements it.
-type TxRecorder interface {
+// txRecorder takes the place of QueueBox's tables in a test. Package queueboxtest implements it.
+type txRecorder interface {
 	// Record is called instead of tx.Insert.
 	Record(ctx context.Context, tx Tx, queue string, ms []NewMessage) error
-}
-
-// WithTxRecorder passes the messages of [Queue.EnqueueTx] to r. It exists for package queueboxtest.
-func WithTxRecorder(r TxRecorder) Option {
-	return func(s *settings) { s.txRecorder = r }
 }
 
 // EnqueueTx encodes data and adds it to the queue if tx commits. It needs no server.
@@ -91,7 +86,7 @@ func EnqueueTx(ctx context.Context, tx Tx, tracer Tracer, queue string, ms ...Ne
 		}
 		targets = append(targets, Target{IdempotencyKey: m.IdempotencyKey})
 	}
-	if recorder, ok := faketx.From(ctx).(TxRecorder); ok {
+	if recorder, ok := faketx.From(ctx).(txRecorder); ok {
 		err = recorder.Record(ctx, tx, queue, ms)
 	} else {
 		err = tx.Insert(ctx, queue, ms)
@@ -152,10 +147,4 @@ func checkMapSize(field string, m map[string]string, maxBytes int) *violation {
 		return invalid(field, "has %d entries and %d bytes; the limits are %d and %d", len(m), size, maxMapEntries, maxBytes)
 	}
 	return nil
-}
-
-// InvalidArgument returns an error that matches ErrInvalidArgument and names field. It exists for
-// packages that report the invalid arguments of a transaction, such as pgxtx.
-func InvalidArgument(op, field, description string) *Error {
-	return invalid(field, "%s", description).err(op)
 }

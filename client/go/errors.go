@@ -80,8 +80,8 @@ var (
 	// ErrStopped means that a handler was still running when its worker's shutdown grace period
 	// ended. It is the cancellation cause of that handler's context.
 	ErrStopped = errors.New("queuebox: worker stopped")
-	// ErrCancelled is the cancellation cause of a handler's context after a producer or operator
-	// cancelled its message.
+	// ErrCancelled is the cancellation cause of a handler's or handle's context after a producer or
+	// operator cancelled its message.
 	ErrCancelled = errors.New("queuebox: message cancelled")
 	// ErrHandlerTimeout is the cancellation cause of a handler's context when the handler has run
 	// for longer than WorkerConfig.HandlerTimeout.
@@ -175,22 +175,28 @@ type Error struct {
 func (e *Error) Error() string {
 	name := string(e.Reason)
 	if name == "" {
-		name = e.status.Code().String()
+		name = e.GRPCStatus().Code().String()
 	}
 	if e.Cause != "" {
 		name += "/" + e.Cause
 	}
-	return fmt.Sprintf("queuebox: %s: %s: %s", e.Op, name, e.status.Message())
+	return fmt.Sprintf("queuebox: %s: %s: %s", e.Op, name, e.GRPCStatus().Message())
 }
 
 // Field returns the path of the first invalid field, such as "requests[3].delay_ms", or "".
 func (e *Error) Field() string { return e.Metadata["field"] }
 
 // GRPCStatus returns the error as a gRPC status, with the server's details.
-func (e *Error) GRPCStatus() *status.Status { return e.status }
+func (e *Error) GRPCStatus() *status.Status {
+	if e.status == nil && len(e.Violations) > 0 { // the client has refused an argument
+		v := e.Violations[0]
+		return statusOf(codes.InvalidArgument, v.Field+" "+v.Description, e.Reason, e.Metadata)
+	}
+	return e.status
+}
 
 // Code returns the gRPC status code.
-func (e *Error) Code() codes.Code { return e.status.Code() }
+func (e *Error) Code() codes.Code { return e.GRPCStatus().Code() }
 
 // Is reports whether target is the sentinel for e's reason or code. A cancelled or timed-out RPC
 // matches context.Canceled or context.DeadlineExceeded.

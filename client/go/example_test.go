@@ -55,7 +55,7 @@ func Example() {
 	if err == nil {
 		_, err = h.Complete(ctx)
 	} else {
-		_, err = h.Retry(ctx, queuebox.RetryOptions{Error: err.Error()})
+		_, err = h.Retry(ctx, err)
 	}
 	if errors.Is(err, queuebox.ErrClaimLost) {
 		log.Print("the lease was lost; another worker may have the message")
@@ -231,7 +231,7 @@ func ExampleClient_Claim() {
 		if err = sendMail(h.Context(), string(h.Message().Payload)); err == nil {
 			_, err = h.Complete(ctx)
 		} else {
-			_, err = h.Retry(ctx, queuebox.RetryOptions{Error: err.Error()})
+			_, err = h.Retry(ctx, err)
 		}
 		if err != nil {
 			log.Print(err) // for example, ErrClaimLost
@@ -266,7 +266,10 @@ func ExampleWorker_Run_gracefulShutdown() {
 // transaction.
 func ExampleHandle_Complete() {
 	next := queuebox.FollowUp{Queue: "shipping", NewMessage: queuebox.NewMessage{Payload: []byte("order-17")}}
-	settled, err := handle.Complete(ctx, queuebox.WithResult([]byte("paid")), queuebox.WithFollowUps(next))
+	if err := errors.Join(handle.SetResult([]byte("paid")), handle.SetFollowUps(next)); err != nil {
+		log.Fatal(err)
+	}
+	settled, err := handle.Complete(ctx)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/private"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -30,6 +32,8 @@ const (
 // [Handle.Context] is cancelled and those methods fail with [ErrClaimLost]. A Handle is safe for
 // concurrent use.
 type Handle struct {
+	privateAPI
+
 	// The message field is for this package's own use. Handle.Message returns messageCopy, so that
 	// changes made by the application cannot affect renewals and settlements.
 	message, messageCopy *Message
@@ -40,6 +44,9 @@ type Handle struct {
 
 	ctx    context.Context //nolint:containedctx // spans the claim's lifetime, not one call
 	cancel context.CancelCauseFunc
+	// workCtx is the child of ctx that Context returns. A cancellation request also ends it.
+	workCtx    context.Context //nolint:containedctx // spans the claim's lifetime, not one call
+	cancelWork context.CancelCauseFunc
 
 	// cancelHandler cancels the context of a Worker's handler. It is nil for a handle returned by
 	// Client.Claim. Otherwise it is set once, under renewer.mu, before the handler starts.
@@ -52,10 +59,7 @@ type Handle struct {
 
 	// The fields below are guarded by renewer.mu.
 
-	// cancelRequested is the channel that CancelRequested returns. It is nil until the first call.
-	cancelRequested chan struct{}
-	state           handleState
-	cancelPending   bool
+	state handleState
 	// lease is the lease duration from which renewal intervals are computed.
 	lease time.Duration
 	// deadline is when the lease expires by the local clock. It counts from a time before the
@@ -110,6 +114,8 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	// modify h.message.Metadata through messageCopy.
 	h.messageCopy.Metadata = maps.Clone(h.message.Metadata)
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
+	h.workCtx, h.cancelWork = context.WithCancelCause(h.ctx) //nolint:contextcheck // h.ctx derives from ctx
+	h.privateAPI = private.New(handleAPI{h})
 	// Schedule the first renewal from the remaining time, which can be much shorter than the lease
 	// duration. A retried Claim RPC may return the lease granted to the original request, without
 	// extending it (C14).
@@ -154,7 +160,7 @@ func (h *Handle) confirm(ctx context.Context) bool {
 
 // Confirm returns nil once at least a fifth of the lease is certainly left, renewing it first if
 // necessary. A Worker and Claim check this themselves. Call Confirm if a handle has waited since,
-// because the process may have been paused. The error is the cause of h.Context or of ctx.
+// because the process may have been paused. The error is why the claim or ctx ended.
 func (h *Handle) Confirm(ctx context.Context) error {
 	if h.confirm(ctx) {
 		return nil
@@ -194,26 +200,14 @@ func (h *Handle) String() string {
 	return fmt.Sprintf("message %s of queue %q, attempt %d", h.message.ID, h.message.Queue, h.message.Attempt)
 }
 
-// Context returns a context that is cancelled when the claim ends. Use it while processing the
-// message. context.Cause matches ErrClaimLost if the claim was lost, ErrAlreadySettled after a
-// successful settlement, ErrOutcomeUnknown after an unconfirmed one, and ErrClosed after
-// Client.Close. The context has no deadline, because renewals keep extending the lease.
-func (h *Handle) Context() context.Context { return h.ctx }
-
-// CancelRequested returns a channel that is closed when a producer or operator cancels the message.
-// The claim remains valid: Complete and DeadLetter work as usual, while Retry and Release mark the
-// message cancelled. A Worker also cancels the handler's context with [ErrCancelled].
-func (h *Handle) CancelRequested() <-chan struct{} {
-	h.renewer.mu.Lock()
-	defer h.renewer.mu.Unlock()
-	if h.cancelRequested == nil {
-		h.cancelRequested = make(chan struct{})
-		if h.cancelPending {
-			close(h.cancelRequested)
-		}
-	}
-	return h.cancelRequested
-}
+// Context returns a context that is cancelled when work on the message should stop. It has no
+// deadline, because renewals keep extending the lease. context.Cause matches the first of these:
+//   - [ErrCancelled]: a producer or operator cancelled the message. The claim remains valid and must
+//     be settled, which works with this context too. Retry and Release then mark it cancelled.
+//   - [ErrClaimLost]: another worker may have the message.
+//   - [ErrAlreadySettled] or [ErrOutcomeUnknown]: a settlement succeeded or was not confirmed.
+//   - [ErrClosed]: the client was closed.
+func (h *Handle) Context() context.Context { return h.workCtx }
 
 // done reports whether the handle is finished or is already being settled.
 func (h *Handle) done() bool {
@@ -243,13 +237,9 @@ func (h *Handle) abandon(cause error) {
 	}
 }
 
-// requestCancel records a cancellation request and closes the CancelRequested channel, if it
-// exists. The caller must hold renewer.mu.
+// requestCancel stops the work but keeps the claim. The caller must hold renewer.mu.
 func (h *Handle) requestCancel() {
-	if !h.cancelPending && h.cancelRequested != nil {
-		close(h.cancelRequested)
-	}
-	h.cancelPending = true
+	h.cancelWork(ErrCancelled)
 	if h.cancelHandler != nil {
 		h.cancelHandler(ErrCancelled)
 	}
@@ -280,10 +270,8 @@ func (h *Handle) attachHandler(cancel context.CancelCauseFunc) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	h.cancelHandler = cancel
-	if h.state == finished {
-		cancel(context.Cause(h.ctx))
-	} else if h.cancelPending {
-		cancel(ErrCancelled)
+	if cause := context.Cause(h.workCtx); cause != nil {
+		cancel(cause)
 	}
 }
 
@@ -314,7 +302,9 @@ func (h *Handle) checkHeld(op string) error {
 	}
 }
 
-func (h *Handle) setResult(result []byte) error {
+// SetResult sets the result that a completion stores for the queue's retention period. It fails if
+// the claim has ended or a settlement has begun. [ResultQueue.SetResult] encodes a typed result.
+func (h *Handle) SetResult(result []byte) error {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	err := h.checkHeld("set result")
@@ -340,6 +330,24 @@ func (h *Handle) droppedResult() string {
 	return h.resultError
 }
 
+// SetFollowUps replaces the messages, at most 1000, that a completion enqueues in its transaction. It
+// fails if the claim has ended or a settlement has begun. [Queue.FollowUp] adds a typed message.
+//
+// If a follow-up reuses an idempotency key with different content, Complete fails with
+// ErrIdempotencyKeyReused and the handle remains usable.
+func (h *Handle) SetFollowUps(followUps ...FollowUp) error {
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	if err := h.checkHeld("set follow-ups"); err != nil {
+		return err
+	}
+	h.followUps = slices.Clone(followUps)
+	for i := range followUps {
+		h.followUps[i].Queue = cmp.Or(followUps[i].Queue, h.message.Queue)
+	}
+	return nil
+}
+
 func (h *Handle) addFollowUp(f FollowUp) error {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
@@ -350,7 +358,7 @@ func (h *Handle) addFollowUp(f FollowUp) error {
 	return err
 }
 
-// output returns the values recorded by setResult and addFollowUp.
+// output returns the result and the follow-ups.
 func (h *Handle) output() ([]byte, []FollowUp) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()

@@ -75,7 +75,7 @@ func TestT6_CancelSignalReachesHandler(t *testing.T) {
 		f.put(1)
 		requested := make(chan time.Time, 1)
 		w := runWorker(t, c, WorkerConfig{}, func(ctx context.Context, h *Handle) error {
-			<-h.CancelRequested()
+			<-h.Context().Done()
 			requested <- time.Now()
 			return errorOf(h.Complete(ctx))
 		})

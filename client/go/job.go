@@ -85,13 +85,13 @@ func (q *Queue[T, R]) decode(h *Handle) (*Job[T], error) {
 // has begun.
 func (q *Queue[T, R]) SetResult(h *Handle, result R) error {
 	if isNil(result) {
-		return h.setResult(nil)
+		return h.SetResult(nil)
 	}
 	encoded, err := q.encodeResult(result)
 	if err != nil {
 		return invalid("result", "cannot be encoded: %v", err).err("complete")
 	}
-	return h.setResult(encoded)
+	return h.SetResult(encoded)
 }
 
 // encodeResult turns a panic into an error, because a retry would repeat work that has succeeded.

@@ -39,7 +39,6 @@ type settings struct {
 	maxResponseBytes int
 	keysDisabled     bool
 	requestTimeout   time.Duration
-	txRecorder       TxRecorder
 }
 
 // WithRequestTimeout limits the total time of an enqueue or cancellation, including connecting and

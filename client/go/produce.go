@@ -80,7 +80,7 @@ func (c *Client) describeUnavailable(e *Error, sent bool) {
 	} else if sent {
 		effect = "was not applied"
 	}
-	st := e.status.Proto()
+	st := e.GRPCStatus().Proto()
 	st.Code = int32(codes.Unavailable)
 	st.Message = fmt.Sprintf("server %s is unavailable (request timeout %v); the request %s: %s",
 		c.address, c.requestTimeout, effect, st.GetMessage())

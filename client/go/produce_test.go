@@ -3,6 +3,7 @@
 package queuebox
 
 import (
+	"cmp"
 	"context"
 	"testing"
 	"time"
@@ -84,12 +85,13 @@ func TestK13_InvalidArgumentsFailLocally(t *testing.T) {
 			"message_id":               errorOf(c.Wait(ctx, "q", Target{MessageID: latin1})),
 			"worker_id":                errorOf(c.Claim(ctx, ClaimOptions{Queue: "q", WorkerID: latin1})),
 			"request_timeout":          errorOf(Dial("", WithRequestTimeout(-1))),
-			"follow_ups[0].attributes": errorOf(h.Complete(ctx, WithFollowUps(FollowUp{NewMessage: NewMessage{Attributes: entries}}))),
+			"follow_ups[0].attributes": cmp.Or(h.SetFollowUps(FollowUp{NewMessage: NewMessage{Attributes: entries}}), errorOf(h.Complete(ctx))),
 		} {
 			require.Equal(t, field, requireError(t, err, ErrInvalidArgument).Field())
 		}
 		require.Zero(t, time.Since(f.began))
 		time.Sleep(time.Hour)
+		require.NoError(t, h.SetFollowUps())
 		require.NoError(t, errorOf(h.Complete(ctx)), "the claim must stay held")
 	})
 }

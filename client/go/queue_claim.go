@@ -3,6 +3,7 @@ package queuebox
 import (
 	"context"
 
+	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
@@ -56,7 +57,7 @@ func (q *Queue[T, R]) accept(ctx context.Context, h *Handle) *Job[T] {
 	task := h.message.Task()
 	matches := task == q.task || task != "" && q.task == AnyTask
 	if !matches {
-		unhandled := &unhandledError{task}
+		unhandled := &decision.UnhandledError{Task: task}
 		q.client.warnUnhandled(ctx, q.client.logger.With("queue", q.name), q.name, unhandled)
 		_, err := h.releaseUnhandled(ctx, unhandled.Error())
 		h.abandonAfter(ctx, err)
@@ -67,7 +68,7 @@ func (q *Queue[T, R]) accept(ctx context.Context, h *Handle) *Job[T] {
 		if v := recover(); v != nil {
 			cause := &panicError{panicText(v)}
 			q.client.logger.ErrorContext(ctx, "decoder panicked", "queue", q.name, "message_id", h.message.ID, "error", cause)
-			_, err := h.Retry(ctx, RetryOptions{Error: cause.Error() + errtext.PanicFrames()})
+			_, err := h.retry(ctx, cause.Error()+errtext.PanicFrames(), 0)
 			h.abandonAfter(ctx, err)
 		}
 	}()
@@ -75,7 +76,7 @@ func (q *Queue[T, R]) accept(ctx context.Context, h *Handle) *Job[T] {
 	if err != nil {
 		// A decoder's error may quote the payload, so it is not logged.
 		q.client.logger.WarnContext(ctx, "cannot decode the payload; dead-lettering the message", "queue", q.name, "message_id", job.ID)
-		_, err = h.DeadLetter(ctx, ReasonCodeDecodeError, errtext.Describe(err))
+		_, err = h.DeadLetter(ctx, ReasonCodeDecodeError, err)
 		h.abandonAfter(ctx, err)
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -31,6 +32,10 @@ type renewer struct {
 	queue     string
 	wake      chan struct{}
 	heartbeat *heartbeat
+	// polled is set by the first claim that waits forever. unknownQueue guards the warning that the
+	// queue does not exist.
+	polled       atomic.Bool
+	unknownQueue sync.Once
 
 	mu      sync.Mutex
 	handles map[*Handle]struct{} // handles whose leases are being renewed

@@ -4,6 +4,7 @@ package queuebox
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -353,8 +354,8 @@ func TestK3_LostClaimCancelsWithin100Milliseconds(t *testing.T) {
 // tryAllSettlements calls each settlement method and returns the errors.
 func tryAllSettlements(ctx context.Context, h *Handle) []error {
 	_, complete := h.Complete(ctx)
-	_, retry := h.Retry(ctx, RetryOptions{})
-	_, deadLetter := h.DeadLetter(ctx, "code", "text")
+	_, retry := h.Retry(ctx, nil)
+	_, deadLetter := h.DeadLetter(ctx, "code", errors.New("text"))
 	_, release := h.Release(ctx, 0)
 	return []error{complete, retry, deadLetter, release}
 }
@@ -391,13 +392,13 @@ func TestR6_CancelRequestKeepsClaim(t *testing.T) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		select {
-		case <-h.CancelRequested():
+		case <-h.Context().Done():
 		case <-time.After(20 * time.Second):
 			require.Fail(t, "the second renewal did not deliver the cancellation request")
 		}
 		time.Sleep(time.Minute) // later renewal responses repeat the cancellation request
-		require.NoError(t, h.Context().Err())
-		_, err := h.Complete(t.Context())
+		require.ErrorIs(t, context.Cause(h.Context()), ErrCancelled)
+		_, err := h.Complete(h.Context())
 		require.NoError(t, err)
 	})
 }

@@ -58,15 +58,6 @@ type run struct {
 
 	// released counts the messages released by shutdown.
 	released atomic.Int64
-
-	unknownQueueWarning sync.Once
-}
-
-// warnUnknownQueue logs, once per Worker.Run call, that the queue does not exist.
-func (r *run) warnUnknownQueue(ctx context.Context) {
-	r.unknownQueueWarning.Do(func() {
-		r.logger.WarnContext(ctx, "queue does not exist; waiting until it is created; check the queue name")
-	})
 }
 
 func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[string]route) *run {
@@ -191,7 +182,7 @@ func (r *run) acquire(h *Handle) (unlock func(), ok bool) {
 			if other, unlock = r.client.acquire(key); unlock != nil {
 				return unlock, true
 			}
-		case <-h.Context().Done():
+		case <-h.ctx.Done():
 			return nil, false
 		case <-r.handlerCtx.Done():
 			r.release(h, 0)

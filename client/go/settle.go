@@ -12,13 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
-
-// NoDelay in RetryOptions.Delay makes the message claimable immediately. A zero delay selects the
-// queue's retry policy instead.
-const NoDelay time.Duration = -1
 
 // Outcome is the result of a settlement: the name of a SettleOutcome enum value without its prefix.
 type Outcome string
@@ -47,17 +44,9 @@ type Settled struct {
 	AvailableTime time.Time
 	// CompleteTime is the database time of completion. It is zero for other outcomes.
 	CompleteTime time.Time
-	// FollowUpIDs lists the IDs of the messages passed to WithFollowUps, in the same order. If a
+	// FollowUpIDs lists the IDs of the follow-ups, in the order that they were added. If a
 	// follow-up's idempotency key already existed, its entry is the existing message's ID.
 	FollowUpIDs []string
-}
-
-// CompleteOption configures [Handle.Complete].
-type CompleteOption func(*queueboxv1.CompleteRequest)
-
-// WithResult stores a result with the completed message for the queue's retention period.
-func WithResult(result []byte) CompleteOption {
-	return func(r *queueboxv1.CompleteRequest) { r.Result = result }
 }
 
 // FollowUp is a message that is enqueued atomically with a completion.
@@ -68,32 +57,8 @@ type FollowUp struct {
 	Queue string
 }
 
-// WithFollowUps enqueues up to 1000 messages in the same transaction as the completion. If the
-// claim is lost, none is enqueued. If a follow-up reuses an idempotency key with different content,
-// Complete fails with ErrIdempotencyKeyReused and the handle remains usable.
-func WithFollowUps(followUps ...FollowUp) CompleteOption {
-	return func(r *queueboxv1.CompleteRequest) {
-		for i := range followUps {
-			queue := followUps[i].Queue
-			if queue == "" {
-				queue = r.GetQueue()
-			}
-			r.FollowUps = append(r.FollowUps, followUps[i].request(queue))
-		}
-	}
-}
-
-// RetryOptions configures [Handle.Retry].
-type RetryOptions struct {
-	// Delay is the time until the message can be redelivered, rounded up to milliseconds. Zero uses
-	// the queue's retry policy. NoDelay, or any negative value, allows immediate redelivery.
-	Delay time.Duration
-	// Error is stored with the message. The server truncates it to 2000 bytes.
-	Error string
-}
-
-// Complete marks the message as successfully processed. The server also stores any result set with
-// [Queue.SetResult] and enqueues any messages added with [Queue.FollowUp].
+// Complete marks the message as successfully processed. The server also stores its result and
+// enqueues its follow-ups; see [Handle.SetResult] and [Handle.SetFollowUps].
 //
 // Like all settlement methods, Complete first stops lease renewal. It retries transient failures
 // until the lease expires or ctx is done. If it gives up after sending a request that may have been
@@ -102,12 +67,17 @@ type RetryOptions struct {
 //
 // If the server rejects the request itself, for example because a field is too long or a follow-up's
 // queue is full, renewal resumes and the handle can be settled again.
-func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled, error) {
+func (h *Handle) Complete(ctx context.Context) (Settled, error) {
 	result, followUps := h.output()
-	req := &queueboxv1.CompleteRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, Result: result}
-	WithFollowUps(followUps...)(req)
-	for _, o := range opts {
-		o(req)
+	req := &queueboxv1.CompleteRequest{
+		Queue:       h.message.Queue,
+		MessageId:   h.message.ID,
+		ClaimToken:  *h.token,
+		Result:      result,
+		ResultError: h.droppedResult(),
+	}
+	for i := range followUps {
+		req.FollowUps = append(req.FollowUps, followUps[i].request(followUps[i].Queue))
 	}
 	if v := cmp.Or(checkSize("result", req.GetResult()), checkEnqueues("follow_ups", req.GetFollowUps())); v != nil {
 		return Settled{}, v.err("complete")
@@ -116,19 +86,28 @@ func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled,
 }
 
 // Retry schedules the message for redelivery, or dead-letters it if it has no delivery attempts
-// left. See [Handle.Complete] for errors.
-func (h *Handle) Retry(ctx context.Context, o RetryOptions) (Settled, error) {
-	req := &queueboxv1.RetryRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, Error: wireText(o.Error)}
-	if o.Delay != 0 {
-		delay := max(milliseconds(o.Delay), 0)
-		req.DelayMs = &delay
+// left. The text of cause, which may be nil, is stored like a handler's error. The queue's retry
+// policy sets the delay, unless cause comes from [RetryAfter]. See [Handle.Complete] for errors.
+func (h *Handle) Retry(ctx context.Context, cause error) (Settled, error) {
+	d := decision.For(cause)
+	return h.retry(ctx, d.Text, d.Delay)
+}
+
+func (h *Handle) retry(ctx context.Context, text string, delay time.Duration) (Settled, error) {
+	req := &queueboxv1.RetryRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, Error: wireText(text)}
+	if delay != 0 {
+		req.DelayMs = compat.New(max(milliseconds(delay), 0))
 	}
 	return h.settle(ctx, "retry", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Retry{Retry: req}})
 }
 
 // DeadLetter marks the message as permanently failed. reasonCode is a short code for filtering, at
-// most 255 bytes, and errText is a human-readable description. See [Handle.Complete] for errors.
-func (h *Handle) DeadLetter(ctx context.Context, reasonCode, errText string) (Settled, error) {
+// most 255 bytes. See [Handle.Retry] for cause, and [Handle.Complete] for errors.
+func (h *Handle) DeadLetter(ctx context.Context, reasonCode string, cause error) (Settled, error) {
+	return h.deadLetter(ctx, reasonCode, errtext.Describe(cause))
+}
+
+func (h *Handle) deadLetter(ctx context.Context, reasonCode, errText string) (Settled, error) {
 	req := &queueboxv1.DeadLetterRequest{
 		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, ReasonCode: wireText(reasonCode), Error: wireText(errText),
 	}
@@ -159,8 +138,8 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 	if ctx.Err() != nil && errors.Is(context.Cause(ctx), ErrCancelled) {
 		ctx = context.WithoutCancel(ctx) // a handler may still settle a cancelled message (S14)
 	}
-	if err := ctx.Err(); err != nil {
-		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, err) // the handle remains usable
+	if err := contextError(ctx); err != nil {
+		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, err) // this does not end the claim
 	}
 	lease, deadline, err := h.beginSettle(op)
 	if err != nil {

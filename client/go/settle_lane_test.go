@@ -5,6 +5,7 @@ package queuebox
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -74,9 +75,9 @@ func TestS11_ConcurrentSettlementsAreBatched(t *testing.T) {
 			case 0:
 				ends[i], err = h.Complete(ctx)
 			case 1:
-				ends[i], err = h.Retry(ctx, RetryOptions{})
+				ends[i], err = h.Retry(ctx, nil)
 			case 2:
-				ends[i], err = h.DeadLetter(ctx, "code", "text")
+				ends[i], err = h.DeadLetter(ctx, "code", errors.New("text"))
 			case 3:
 				ends[i], err = h.Release(ctx, 0)
 			}
@@ -122,9 +123,9 @@ func TestS11_RejectedItemDoesNotFailBatch(t *testing.T) {
 		errs := settleConcurrently(t.Context(), hs, func(ctx context.Context, i int, h *Handle) (err error) {
 			switch i {
 			case 50:
-				_, err = h.DeadLetter(ctx, strings.Repeat("x", 300), "")
+				_, err = h.DeadLetter(ctx, strings.Repeat("x", 300), nil)
 			case 51:
-				_, err = h.Retry(ctx, RetryOptions{})
+				_, err = h.Retry(ctx, nil)
 			default:
 				_, err = h.Complete(ctx)
 			}
@@ -263,7 +264,7 @@ func TestSettle_CancellationAffectsOnlyCaller(t *testing.T) {
 		require.Equal(t, []int{4}, f.batchSizes())
 		time.Sleep(time.Minute)
 		require.NotEmpty(t, f.seen("renew"), "renewal must resume after an unsent settlement")
-		_, err := hs[2].Retry(t.Context(), RetryOptions{})
+		_, err := hs[2].Retry(t.Context(), nil)
 		require.NoError(t, err)
 	})
 }
@@ -339,7 +340,8 @@ func TestSettle_BatchByteAndFollowUpLimits(t *testing.T) {
 			if i == 7 {
 				big = append(bytes.Repeat(big, 2), make([]byte, 1<<20)...) // exceeds maxSettleBytes
 			}
-			_, err := h.Complete(ctx, WithResult(big))
+			require.NoError(t, h.SetResult(big))
+			_, err := h.Complete(ctx)
 			return err
 		})() {
 			require.NoError(t, err, i)
@@ -358,7 +360,8 @@ func TestSettle_BatchByteAndFollowUpLimits(t *testing.T) {
 		f.put(10)
 		hs := claimN(t, c, 10)
 		for i, err := range settleConcurrently(t.Context(), hs, func(ctx context.Context, _ int, h *Handle) error {
-			_, err := h.Complete(ctx, WithFollowUps(make([]FollowUp, 400)...))
+			require.NoError(t, h.SetFollowUps(make([]FollowUp, 400)...))
+			_, err := h.Complete(ctx)
 			return err
 		})() {
 			require.NoError(t, err, i)

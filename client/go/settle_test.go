@@ -4,6 +4,7 @@ package queuebox
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -64,10 +65,13 @@ func TestS12_LateRenewalResponseIsIgnored(t *testing.T) {
 
 func TestK5_SecondSettlementFailsLocally(t *testing.T) {
 	methods := map[string]func(context.Context, *Handle) error{
-		"complete":    func(ctx context.Context, h *Handle) error { _, err := h.Complete(ctx); return err },
-		"retry":       func(ctx context.Context, h *Handle) error { _, err := h.Retry(ctx, RetryOptions{}); return err },
-		"dead-letter": func(ctx context.Context, h *Handle) error { _, err := h.DeadLetter(ctx, "c", "e"); return err },
-		"release":     func(ctx context.Context, h *Handle) error { _, err := h.Release(ctx, 0); return err },
+		"complete": func(ctx context.Context, h *Handle) error { _, err := h.Complete(ctx); return err },
+		"retry":    func(ctx context.Context, h *Handle) error { _, err := h.Retry(ctx, nil); return err },
+		"dead-letter": func(ctx context.Context, h *Handle) error {
+			_, err := h.DeadLetter(ctx, "c", errors.New("e"))
+			return err
+		},
+		"release": func(ctx context.Context, h *Handle) error { _, err := h.Release(ctx, 0); return err },
 	}
 	for name, first := range methods {
 		t.Run(name, func(t *testing.T) {
@@ -202,15 +206,16 @@ func TestSettle_RejectionKeepsHandleUsable(t *testing.T) {
 		}
 		f.put(1)
 		h := claimN(t, c, 1)[0]
-		_, err := h.DeadLetter(t.Context(), strings.Repeat("x", 256), "")
+		_, err := h.DeadLetter(t.Context(), strings.Repeat("x", 256), nil)
 		require.ErrorIs(t, err, ErrInvalidArgument)
-		_, err = h.Complete(t.Context(), WithFollowUps(FollowUp{NewMessage: NewMessage{IdempotencyKey: "taken"}}))
+		require.NoError(t, h.SetFollowUps(FollowUp{NewMessage: NewMessage{IdempotencyKey: "taken"}}))
+		_, err = h.Complete(t.Context())
 		var e *Error
 		require.ErrorAs(t, err, &e)
 		require.Equal(t, ReasonIdempotencyKeyReused, e.Reason, "S10: nothing changed")
 		time.Sleep(time.Minute)
 		require.NoError(t, h.Context().Err(), "renewal must resume after a rejected settlement")
-		_, err = h.Retry(t.Context(), RetryOptions{})
+		_, err = h.Retry(t.Context(), nil)
 		require.NoError(t, err)
 	})
 }
@@ -227,7 +232,7 @@ func TestSettle_RejectionAfterLostResponseIsUnknown(t *testing.T) {
 		h := claimN(t, c, 1)[0]
 		_, err := h.Complete(t.Context())
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
-		_, err = h.Retry(t.Context(), RetryOptions{})
+		_, err = h.Retry(t.Context(), nil)
 		require.ErrorIs(t, err, ErrOutcomeUnknown, "no other settlement is allowed after an unknown outcome")
 		require.Empty(t, f.seen("retry"))
 	})
@@ -259,6 +264,7 @@ func TestS8_LostClaimIsNotRetried(t *testing.T) {
 		_, err := h.Complete(t.Context())
 		requireLost(t, err, CauseSuperseded)
 		requireLost(t, context.Cause(h.Context()), CauseSuperseded)
+		requireLost(t, errorOf(h.Complete(h.Context())), CauseSuperseded)
 		require.Len(t, f.settlements(), 1)
 	})
 }
@@ -268,16 +274,18 @@ func TestS3_SettlementRequestFields(t *testing.T) {
 		f.put(6)
 		hs := claimN(t, c, 6)
 		ctx := t.Context()
-		_, err := hs[0].Complete(ctx, WithResult([]byte("out")), WithFollowUps(
+		require.NoError(t, hs[0].SetResult([]byte("out")))
+		require.NoError(t, hs[0].SetFollowUps(
 			FollowUp{NewMessage: NewMessage{Payload: []byte("a"), OrderingKey: "o", IdempotencyKey: "i", Delay: time.Second}},
 			FollowUp{Queue: "other", NewMessage: NewMessage{Priority: 3}},
 		))
+		_, err := hs[0].Complete(ctx)
 		require.NoError(t, err)
-		for i, o := range []RetryOptions{{Error: "no\xff"}, {Delay: 1500 * time.Microsecond}, {Delay: NoDelay}} {
+		for i, o := range []error{errors.New("no\xff"), RetryAfter(nil, 1500*time.Microsecond), RetryAfter(nil, 0)} {
 			_, err = hs[1+i].Retry(ctx, o)
 			require.NoError(t, err)
 		}
-		_, err = hs[4].DeadLetter(ctx, "code", "text")
+		_, err = hs[4].DeadLetter(ctx, "code", errors.New("text"))
 		require.NoError(t, err)
 		_, err = hs[5].Release(ctx, time.Second)
 		require.NoError(t, err)

@@ -2,8 +2,9 @@ package queuebox
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
+
+	"github.com/queuebox/queuebox/client/go/internal/decision"
 )
 
 // taskAttribute is the attribute that holds the name of a message's task.
@@ -27,18 +28,8 @@ func NewTask[T, R, QT, QR any](q *Queue[QT, QR], name string) *Queue[T, R] {
 // Task returns the name of the message's task, or "" if it has none. See [NewTask].
 func (m *Message) Task() string { return m.Attributes[taskAttribute] }
 
-// unhandledError says that there is no handler for a task.
-type unhandledError struct{ task string }
-
-func (e *unhandledError) Error() string {
-	if e.task == "" {
-		return "no handler for messages without a task"
-	}
-	return fmt.Sprintf("no handler for task %q", e.task)
-}
-
 // warnUnhandled logs err, unless it has recently logged one for the queue.
-func (c *Client) warnUnhandled(ctx context.Context, logger *slog.Logger, queue string, err *unhandledError) {
+func (c *Client) warnUnhandled(ctx context.Context, logger *slog.Logger, queue string, err *decision.UnhandledError) {
 	c.mu.Lock()
 	due := now().Sub(c.unhandledWarned[queue]) >= unreachableLogInterval
 	if due {
@@ -46,6 +37,6 @@ func (c *Client) warnUnhandled(ctx context.Context, logger *slog.Logger, queue s
 	}
 	c.mu.Unlock()
 	if due {
-		logger.WarnContext(ctx, "no handler for the task; releasing its messages", "task", err.task)
+		logger.WarnContext(ctx, "no handler for the task; releasing its messages", "task", err.Task)
 	}
 }

@@ -53,7 +53,6 @@ func (v *violation) err(op string) *Error {
 	metadata := map[string]string{"field": v.field}
 	return &Error{
 		Op: op, Reason: v.reason, Metadata: metadata, Violations: []FieldViolation{{v.field, v.description}},
-		status: statusOf(codes.InvalidArgument, v.field+" "+v.description, v.reason, metadata),
 	}
 }
 

@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -29,12 +30,12 @@ func TestS14_Cancel(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, queuebox.StateProcessing, state)
 	select {
-	case <-h.CancelRequested(): // reported by the next renewal
+	case <-h.Context().Done():
 	case <-time.After(hangTimeout):
 		require.Fail(t, "the handle did not receive the cancellation request")
 	}
-	require.NoError(t, h.Context().Err(), "the claim must remain valid")
-	settled, err := h.Release(t.Context(), 0)
+	require.ErrorIs(t, context.Cause(h.Context()), queuebox.ErrCancelled)
+	settled, err := h.Release(h.Context(), 0)
 	require.NoError(t, err)
 	require.Equal(t, queuebox.Outcome("CANCELLED"), settled.Outcome)
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED, w.message(t, held).GetState())

@@ -54,7 +54,8 @@ func TestWorkerSettlesEveryMessage(t *testing.T) {
 			case behavior == "reject":
 				return queuebox.Reject("MALFORMED", errors.New("cannot be read"))
 			case behavior == "own":
-				_, err := h.Complete(ctx, queuebox.WithResult([]byte("result")))
+				require.NoError(t, h.SetResult([]byte("result")))
+				_, err := h.Complete(ctx)
 				return err
 			default:
 				return nil
@@ -221,7 +222,7 @@ func TestServerErrorsAreTyped(t *testing.T) {
 
 	// A rejected settlement leaves the handle usable.
 	h := claimOne(t, c, time.Minute)
-	_, err = h.DeadLetter(t.Context(), string(bytes.Repeat([]byte("x"), 256)), "")
+	_, err = h.DeadLetter(t.Context(), string(bytes.Repeat([]byte("x"), 256)), nil)
 	require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
 	require.NoError(t, h.Context().Err())
 	_, err = h.Complete(t.Context())

@@ -17,10 +17,11 @@ func TestS10_RetryDoesNotDuplicateFollowUps(t *testing.T) {
 	w.fill(t, c, 1)
 	h := claimOne(t, c, 10*time.Second)
 	w.store.onSettle(w.proxy.Cut)
-	settled, err := h.Complete(t.Context(), queuebox.WithFollowUps(
+	require.NoError(t, h.SetFollowUps(
 		queuebox.FollowUp{NewMessage: queuebox.NewMessage{Payload: []byte("first"), OrderingKey: "customer 7"}},
 		queuebox.FollowUp{NewMessage: queuebox.NewMessage{Payload: []byte("second"), OrderingKey: "customer 7"}},
 	))
+	settled, err := h.Complete(t.Context())
 	require.NoError(t, err)
 	require.True(t, settled.AlreadySettled, "the first attempt was committed")
 	require.Len(t, settled.FollowUpIDs, 2)
@@ -45,11 +46,13 @@ func TestS10_ReusedFollowUpKeyKeepsClaim(t *testing.T) {
 	_, err := c.Enqueue(t.Context(), "other", queuebox.NewMessage{IdempotencyKey: "k", Payload: []byte("a")})
 	require.NoError(t, err)
 	follow := queuebox.FollowUp{Queue: "other", NewMessage: queuebox.NewMessage{IdempotencyKey: "k", Payload: []byte("b")}}
-	_, err = h.Complete(t.Context(), queuebox.WithFollowUps(follow))
+	require.NoError(t, h.SetFollowUps(follow))
+	_, err = h.Complete(t.Context())
 	require.ErrorIs(t, err, queuebox.ErrIdempotencyKeyReused)
 	require.NoError(t, h.Context().Err(), "the claim must remain valid")
 	follow.Payload = []byte("a")
-	settled, err := h.Complete(t.Context(), queuebox.WithFollowUps(follow))
+	require.NoError(t, h.SetFollowUps(follow))
+	settled, err := h.Complete(t.Context())
 	require.NoError(t, err)
 	require.Len(t, settled.FollowUpIDs, 1)
 }

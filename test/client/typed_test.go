@@ -56,7 +56,8 @@ func TestK13_AnyOversizedPayloadIsTooLarge(t *testing.T) {
 	for _, size := range []int{2 << 20, 20 << 20, 33 << 20} {
 		data := make([]byte, size)
 		_, enqueueErr := client.Enqueue(ctx, "q", queuebox.NewMessage{Payload: data})
-		_, completeErr := handles[0].Complete(ctx, queuebox.WithResult(data))
+		require.NoError(t, handles[0].SetResult(data))
+		_, completeErr := handles[0].Complete(ctx)
 		for field, err := range map[string]error{"payload": enqueueErr, "result": completeErr} {
 			require.ErrorIs(t, err, queuebox.ErrPayloadTooLarge)
 			var e *queuebox.Error

@@ -50,3 +50,16 @@ func TestWorkerWarnsAboutUnknownQueue(t *testing.T) {
 		}
 	}
 }
+
+func TestClaimWarnsAboutUnknownQueue(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	lines := make(logChannel, 100)
+	c := w.dial(t, w.addr, queuebox.WithLogger(slog.New(slog.NewTextHandler(lines, nil))))
+	for range 2 {
+		_, err := c.Claim(t.Context(), queuebox.ClaimOptions{Queue: "typo"})
+		require.NoError(t, err)
+	}
+	require.Len(t, lines, 1)
+	require.Regexp(t, `queue does not exist.* queue=typo`, <-lines)
+}

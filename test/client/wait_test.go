@@ -43,7 +43,8 @@ func TestM3_Wait(t *testing.T) {
 	_, err = c.Wait(ctx, "q", target)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 
-	_, err = h.Complete(t.Context(), queuebox.WithResult([]byte("42")))
+	require.NoError(t, h.SetResult([]byte("42")))
+	_, err = h.Complete(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, <-done)
 	require.Equal(t, queuebox.Finished{MessageID: sent.MessageID, State: queuebox.StateCompleted, Result: []byte("42")}, got)

@@ -70,7 +70,8 @@ func TestE14OneTraceFromProducerToFollowUp(t *testing.T) {
 				if h.Message().Attempt == 1 {
 					return queuebox.RetryAfter(errors.New(secret), time.Millisecond)
 				}
-				_, err := h.Complete(ctx, queuebox.WithFollowUps(queuebox.FollowUp{Queue: "next"}))
+				require.NoError(t, h.SetFollowUps(queuebox.FollowUp{Queue: "next"}))
+				_, err := h.Complete(ctx)
 				return err
 			}))
 		})

@@ -9,6 +9,7 @@ import (
 	"gorm.io/gorm"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/clienttx"
 	"github.com/queuebox/queuebox/client/go/sqltx"
 )
 
@@ -41,7 +42,7 @@ func (i inert) Insert(context.Context, string, []queuebox.NewMessage) error { re
 // db argument must not be in a transaction already.
 func Complete(ctx context.Context, db *gorm.DB, h *queuebox.Handle, work func(tx *gorm.DB) error, opts ...sqltx.Option) (queuebox.Settled, error) {
 	if _, ok := db.Statement.ConnPool.(gorm.TxCommitter); ok {
-		return queuebox.Settled{}, queuebox.InvalidArgument("complete", "db", "is in a transaction; Complete begins its own")
+		return queuebox.Settled{}, clienttx.InvalidArgument("complete", "db", "is in a transaction; Complete begins its own")
 	}
 	pool, err := db.DB()
 	if err != nil {

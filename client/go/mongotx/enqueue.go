@@ -15,6 +15,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/clienttx"
 	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
@@ -136,10 +137,10 @@ func encode(m map[string]string) string {
 // check makes the checks that queuebox.EnqueueTx leaves to a SQL database.
 func check(queue string, m *queuebox.NewMessage) error {
 	if strings.TrimSpace(queue) != queue {
-		return queuebox.InvalidArgument("enqueue", "queue", "must not start or end with whitespace")
+		return clienttx.InvalidArgument("enqueue", "queue", "must not start or end with whitespace")
 	}
 	if strings.TrimSpace(m.BatchQueue) != m.BatchQueue {
-		return queuebox.InvalidArgument("enqueue", "batch_queue", "must not start or end with whitespace")
+		return clienttx.InvalidArgument("enqueue", "batch_queue", "must not start or end with whitespace")
 	}
 	return checkSize("enqueue", "payload", m.Payload)
 }
@@ -148,7 +149,7 @@ func checkSize(op, field string, data []byte) error {
 	if len(data) <= maxPayloadBytes {
 		return nil
 	}
-	err := queuebox.InvalidArgument(op, field, fmt.Sprintf(
+	err := clienttx.InvalidArgument(op, field, fmt.Sprintf(
 		"has %d bytes; the limit on MongoDB is %d; store the data elsewhere and send a reference", len(data), maxPayloadBytes))
 	err.Reason = queuebox.ReasonPayloadTooLarge
 	return err

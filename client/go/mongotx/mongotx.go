@@ -24,6 +24,8 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/internal/clienttx"
+	"github.com/queuebox/queuebox/client/go/internal/decision"
+	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
 // These values must match the server's definitions in the packages storage and storage/mongodb.
@@ -63,38 +65,39 @@ type Work func(ctx context.Context) error
 // [queuebox.ErrOutcomeUnknown] means that the commit could not be confirmed.
 func Complete(ctx context.Context, db *mongo.Database, h *queuebox.Handle, work Work) (queuebox.Settled, error) {
 	if clienttx.IsFake(h) {
-		return settleFake(ctx, db, h, clienttx.Complete(nil), work)
+		return settleFake(ctx, db, h, clienttx.Complete(), work)
 	}
 	return settle(ctx, db, h, bson.M{"mark.action": actionComplete}, work)
 }
 
-// Retry is like [Complete] but schedules the message for redelivery. If r.Delay is zero, the server
+// Retry is like [Complete] but schedules the message for redelivery. Without RetryAfter, the server
 // computes the delay later from the queue's retry policy, so the returned AvailableTime is zero.
 //
 // If cancellation of the message was requested, or a newer version has replaced it, Retry cancels
 // the message instead. Otherwise, if the message has expired or has no delivery attempts left, Retry
 // dead-letters it.
-func Retry(ctx context.Context, db *mongo.Database, h *queuebox.Handle, r queuebox.RetryOptions, work Work) (queuebox.Settled, error) {
+func Retry(ctx context.Context, db *mongo.Database, h *queuebox.Handle, cause error, work Work) (queuebox.Settled, error) {
 	if clienttx.IsFake(h) {
-		return settleFake(ctx, db, h, clienttx.Retry(r), work)
+		return settleFake(ctx, db, h, clienttx.Retry(decision.For(cause)), work)
 	}
-	mark := bson.M{"mark.action": actionRetry, "mark.error": truncate(r.Error)}
-	if r.Delay != 0 {
-		mark["mark.delayMs"] = milliseconds(r.Delay)
+	d := decision.For(cause)
+	mark := bson.M{"mark.action": actionRetry, "mark.error": truncate(d.Text)}
+	if d.Delay != 0 {
+		mark["mark.delayMs"] = milliseconds(d.Delay)
 	}
 	return settle(ctx, db, h, mark, work)
 }
 
 // DeadLetter is like [Complete] but dead-letters the message. If a newer version has replaced the
 // message, DeadLetter cancels it instead.
-func DeadLetter(ctx context.Context, db *mongo.Database, h *queuebox.Handle, reasonCode, errText string, work Work) (queuebox.Settled, error) {
+func DeadLetter(ctx context.Context, db *mongo.Database, h *queuebox.Handle, reasonCode string, cause error, work Work) (queuebox.Settled, error) {
 	if len(reasonCode) > maxNameBytes {
-		return queuebox.Settled{}, queuebox.InvalidArgument("dead-letter", "reason_code", fmt.Sprintf("has %d bytes; the limit is %d", len(reasonCode), maxNameBytes))
+		return queuebox.Settled{}, clienttx.InvalidArgument("dead-letter", "reason_code", fmt.Sprintf("has %d bytes; the limit is %d", len(reasonCode), maxNameBytes))
 	}
 	if clienttx.IsFake(h) {
-		return settleFake(ctx, db, h, clienttx.DeadLetter(reasonCode, errText), work)
+		return settleFake(ctx, db, h, clienttx.DeadLetter(reasonCode, errtext.Describe(cause)), work)
 	}
-	return settle(ctx, db, h, bson.M{"mark.action": actionDeadLetter, "mark.reasonCode": reasonCode, "mark.error": truncate(errText)}, work)
+	return settle(ctx, db, h, bson.M{"mark.action": actionDeadLetter, "mark.reasonCode": reasonCode, "mark.error": truncate(errtext.Describe(cause))}, work)
 }
 
 // settleFake settles a handle of package queueboxtest. The transaction contains only work.
@@ -110,7 +113,7 @@ func settleFake(ctx context.Context, db *mongo.Database, h *queuebox.Handle, m c
 var errLost = errors.New("the claim is lost")
 
 func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bson.M, work Work) (queuebox.Settled, error) {
-	claim, err := h.Detach()
+	claim, err := clienttx.Detach(h)
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
@@ -184,7 +187,7 @@ type marked struct {
 // the claim is no longer valid. It checks the lease after the write, against the time that
 // $currentDate stored. A filter on $$NOW would miss a lease that expires while the write waits for
 // the lock, because MongoDB evaluates $$NOW before waiting (S13).
-func writeMark(ctx context.Context, db *mongo.Database, claim *queuebox.DetachedClaim, mark bson.M) (queuebox.Settled, error) {
+func writeMark(ctx context.Context, db *mongo.Database, claim clienttx.DetachedClaim, mark bson.M) (queuebox.Settled, error) {
 	id := decode(claim.MessageID())
 	token := decode(claim.Token())
 	if len(id) < 15 || len(token) < 16 {

@@ -30,7 +30,7 @@ type entry struct {
 	row int64
 }
 
-// Record implements [queuebox.TxRecorder].
+// Record is called instead of tx.Insert.
 func (l *messageLog) Record(ctx context.Context, tx queuebox.Tx, queue string, ms []queuebox.NewMessage) (err error) {
 	var row int64
 	if l.table != nil {

@@ -17,6 +17,7 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/internal/faketx"
+	"github.com/queuebox/queuebox/client/go/internal/private"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -50,7 +51,9 @@ func NewSQLRecorder(tb testing.TB, db *sql.DB) *Recorder {
 }
 
 func newRecorder(log *messageLog) *Recorder {
-	return &Recorder{Client: newClient(log.respond, queuebox.WithTxRecorder(log)), log: log}
+	client := newClient(log.respond)
+	private.Of[interface{ RecordTx(recorder any) }](client).RecordTx(log)
+	return &Recorder{Client: client, log: log}
 }
 
 // Close closes the client.
@@ -124,7 +127,7 @@ func messageOf(r *queueboxv1.EnqueueRequest) Message {
 
 // newClient returns a client that never connects. It passes each request to respond, which returns
 // nil for an unsupported request.
-func newClient(respond func(req any) proto.Message, opts ...queuebox.Option) *queuebox.Client {
+func newClient(respond func(req any) proto.Message) *queuebox.Client {
 	unsupported := func(method string) error {
 		return status.Errorf(codes.Unimplemented, "queueboxtest does not support %s; use package servertest", method)
 	}
@@ -142,9 +145,8 @@ func newClient(respond func(req any) proto.Message, opts ...queuebox.Option) *qu
 	stream := func(_ context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, method string, _ grpc.Streamer, _ ...grpc.CallOption) (grpc.ClientStream, error) {
 		return nil, unsupported(method)
 	}
-	opts = append(opts, queuebox.WithLogger(nil), queuebox.WithoutGeneratedKeys(), queuebox.WithInsecure(),
+	client, err := queuebox.Dial("127.0.0.1:0", queuebox.WithLogger(nil), queuebox.WithoutGeneratedKeys(), queuebox.WithInsecure(),
 		queuebox.WithDialOptions(grpc.WithUnaryInterceptor(unary), grpc.WithStreamInterceptor(stream)))
-	client, err := queuebox.Dial("127.0.0.1:0", opts...)
 	if err != nil {
 		panic(err) // the arguments are always valid
 	}

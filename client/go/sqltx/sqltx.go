@@ -16,6 +16,8 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/internal/clienttx"
+	"github.com/queuebox/queuebox/client/go/internal/decision"
+	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
 // DB begins transactions. Pass a *sql.DB, or a *sql.Conn that is not used concurrently.
@@ -40,7 +42,6 @@ type Option func(*options)
 
 type options struct {
 	tx     *sql.TxOptions
-	result []byte
 	schema clienttx.Schema
 	tracer queuebox.Tracer
 	tasks  []string
@@ -48,9 +49,6 @@ type options struct {
 
 // WithTxOptions configures the transaction of a settlement. All isolation levels are supported.
 func WithTxOptions(o sql.TxOptions) Option { return func(s *options) { s.tx = &o } }
-
-// WithResult stores a result with the completed message for the queue's retention period.
-func WithResult(result []byte) Option { return func(s *options) { s.result = result } }
 
 // WithSchema names the schema that contains QueueBox's tables on PostgreSQL and SQL Server. The
 // default is "queuebox". On MySQL it names their database, which by default is the connection's.
@@ -83,7 +81,7 @@ func WithTracer(t queuebox.Tracer) Option { return func(s *options) { s.tracer =
 // [queuebox.ErrOutcomeUnknown] means that the COMMIT could not be confirmed.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	return o.settle(ctx, db, h, clienttx.Complete(o.result), work)
+	return o.settle(ctx, db, h, clienttx.Complete(), work)
 }
 
 // FullTx is a transaction with the methods of a *sql.Tx that a settlement needs.
@@ -101,18 +99,19 @@ func CompleteWith[T FullTx](ctx context.Context, begin func(context.Context, *sq
 ) (queuebox.Settled, error) {
 	o := optionsOf(opts)
 	o.schema.Dialect = string(d)
-	return clienttx.Settle(ctx, &database[T]{begin, work, o.tx}, o.schema, h, clienttx.Complete(o.result))
+	return clienttx.Settle(ctx, &database[T]{begin, work, o.tx}, o.schema, h, clienttx.Complete())
 }
 
 // Retry is like [Complete] but schedules the message for redelivery. The outcome is DEAD if the
-// message has no delivery attempts left, and CANCELLED if its cancellation was requested.
-func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
-	return optionsOf(opts).settle(ctx, db, h, clienttx.Retry(r), work)
+// message has no delivery attempts left, and CANCELLED if its cancellation was requested. See
+// [queuebox.Handle.Retry] for cause.
+func Retry(ctx context.Context, db DB, h *queuebox.Handle, cause error, work Work, opts ...Option) (queuebox.Settled, error) {
+	return optionsOf(opts).settle(ctx, db, h, clienttx.Retry(decision.For(cause)), work)
 }
 
 // DeadLetter is like [Complete] but dead-letters the message.
-func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errText string, work Work, opts ...Option) (queuebox.Settled, error) {
-	return optionsOf(opts).settle(ctx, db, h, clienttx.DeadLetter(reasonCode, errText), work)
+func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode string, cause error, work Work, opts ...Option) (queuebox.Settled, error) {
+	return optionsOf(opts).settle(ctx, db, h, clienttx.DeadLetter(reasonCode, errtext.Describe(cause)), work)
 }
 
 // Enqueue adds a message to a queue if tx commits. No server has to be running, and the queue need
@@ -138,7 +137,7 @@ func Wrap(tx Tx, d Dialect, opts ...Option) queuebox.Tx {
 		if db, ok := tx.(pool); ok {
 			return executeAtomically(ctx, db, statements)
 		}
-		return queuebox.InvalidArgument("enqueue", "tx", "cannot commit several messages together; pass a transaction or a *sql.DB")
+		return clienttx.InvalidArgument("enqueue", "tx", "cannot commit several messages together; pass a transaction or a *sql.DB")
 	}}
 }
 

@@ -243,9 +243,13 @@ func rowLockEndings(t *testing.T, q testQueue) {
 // requireNothingToTake runs the take statement and checks that it claims no message.
 func (q testQueue) requireNothingToTake(t *testing.T) {
 	t.Helper()
-	statements, err := q.client.LockSQL(t.Context(), q.config)
+	out, err := queueboxv1.NewAdminServiceClient(q.client.Conn()).GetTransactionSql(t.Context(), &queueboxv1.GetTransactionSqlRequest{Queue: q.config.Queue})
 	require.NoError(t, err)
-	take := strings.NewReplacer("$1", "'direct'", "$2", "60000", "?, ?", "'direct', 60000").Replace(statements.Take)
+	statements := map[string]string{}
+	for _, s := range out.GetStatements() {
+		statements[s.GetName()] = s.GetSql()
+	}
+	take := strings.NewReplacer("$1", "'direct'", "$2", "60000", "?, ?", "'direct', 60000").Replace(statements["take"])
 	q.exec(t, take) // commits any claim that it makes
 	require.Zero(t, q.count(t, q.messageTable()+" WHERE worker_id = 'direct'"))
 }

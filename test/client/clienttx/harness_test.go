@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/url"
@@ -71,10 +72,10 @@ func payloadKey(m *queuebox.Message) string { return string(m.Payload) }
 
 // action describes the settlement to perform.
 type action struct {
-	kind         string // complete, job (complete without WithResult), retry or dead
+	kind         string // complete, job (complete without SetResult), retry or dead
 	serializable bool
 	reasonCode   string
-	retry        queuebox.RetryOptions
+	retry        error
 }
 
 type pgxTx struct{ pgx.Tx }
@@ -137,9 +138,10 @@ func pgxHelper(t *testing.T, databaseURL string) helper {
 			case "job":
 				return pgxtx.Complete(ctx, pool, h, f, opts...)
 			case "dead":
-				return pgxtx.DeadLetter(ctx, pool, h, cmp.Or(a.reasonCode, "bad"), "invalid\x00 order\xff", f, opts...)
+				return pgxtx.DeadLetter(ctx, pool, h, cmp.Or(a.reasonCode, "bad"), errors.New("invalid\x00 order\xff"), f, opts...)
 			}
-			return pgxtx.Complete(ctx, pool, h, f, append(opts, pgxtx.WithResult([]byte("result")))...)
+			_ = h.SetResult([]byte("result")) // Complete reports an ended claim
+			return pgxtx.Complete(ctx, pool, h, f, opts...)
 		},
 		enqueue: func(ctx context.Context, commit bool, ms ...queuebox.NewMessage) ([]queuebox.Target, error) {
 			tx, err := pool.Begin(ctx)
@@ -209,9 +211,10 @@ func helperOn(driver string, db *sql.DB) helper {
 			case "job":
 				return sqltx.Complete(ctx, db, h, f, opts...)
 			case "dead":
-				return sqltx.DeadLetter(ctx, db, h, cmp.Or(a.reasonCode, "bad"), "invalid\x00 order\xff", f, opts...)
+				return sqltx.DeadLetter(ctx, db, h, cmp.Or(a.reasonCode, "bad"), errors.New("invalid\x00 order\xff"), f, opts...)
 			}
-			return sqltx.Complete(ctx, db, h, f, append(opts, sqltx.WithResult([]byte("result")))...)
+			_ = h.SetResult([]byte("result")) // Complete reports an ended claim
+			return sqltx.Complete(ctx, db, h, f, opts...)
 		},
 		enqueue: func(ctx context.Context, commit bool, ms ...queuebox.NewMessage) ([]queuebox.Target, error) {
 			dialect, err := sqltx.DialectOf(db)

@@ -31,7 +31,7 @@ func everySettlement(t *testing.T, w *fixture) {
 		{action{kind: "complete", serializable: true}, queuebox.OutcomeCompleted, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED},
 		{action{kind: "dead"}, queuebox.OutcomeDead, queueboxv1.MessageState_MESSAGE_STATE_DEAD},
 		// S9: an error text may contain NUL and invalid UTF-8.
-		{action{kind: "retry", retry: queuebox.RetryOptions{Delay: time.Hour, Error: "la\x00ter\xff"}}, queuebox.OutcomeRetried, queueboxv1.MessageState_MESSAGE_STATE_PENDING},
+		{action{kind: "retry", retry: queuebox.RetryAfter(errors.New("la\x00ter\xff"), time.Hour)}, queuebox.OutcomeRetried, queueboxv1.MessageState_MESSAGE_STATE_PENDING},
 	} {
 		id := w.put(t)
 		h := w.claim(t, time.Minute)

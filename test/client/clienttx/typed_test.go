@@ -20,7 +20,7 @@ func TestF4_F6_FollowUpInheritsAClosedBatch(t *testing.T) {
 		q := queuebox.NewQueue[int, any](w.client, "q")
 		_, err := q.StartBatch(ctx, []queuebox.Member{q.Member(1, queuebox.WithGroupKey("acme"))}, 2, queuebox.WithIdempotencyKey("b"))
 		require.NoError(t, err)
-		_, err = w.claim(t, time.Minute).DeadLetter(ctx, "", "")
+		_, err = w.claim(t, time.Minute).DeadLetter(ctx, "", nil)
 		require.NoError(t, err)
 		_, err = w.claim(t, time.Minute).Complete(ctx)
 		require.NoError(t, err)

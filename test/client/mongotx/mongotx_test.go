@@ -176,7 +176,7 @@ func (f *fixture) hugeDelay(t *testing.T) {
 	t.Helper()
 	f.add(t, queuebox.NewMessage{})
 	h := f.claim(t, time.Minute)
-	_, err := mongotx.Retry(t.Context(), f.db, h, queuebox.RetryOptions{Delay: math.MaxInt64}, nil)
+	_, err := mongotx.Retry(t.Context(), f.db, h, queuebox.RetryAfter(nil, math.MaxInt64), nil)
 	require.NoError(t, err)
 	m := f.message(t, h)
 	require.InDelta(t, 10*365, m.GetAvailableTime().AsTime().Sub(m.GetCreateTime().AsTime()).Hours()/24, 1)
@@ -219,7 +219,7 @@ func (f *fixture) fail(t *testing.T) {
 	f.add(t, queuebox.NewMessage{MaxAttempts: 2})
 	for _, want := range []queuebox.Outcome{queuebox.OutcomeRetried, queuebox.OutcomeDead} {
 		h := f.claim(t, time.Minute)
-		settled, err := mongotx.Retry(t.Context(), f.db, h, queuebox.RetryOptions{Delay: queuebox.NoDelay, Error: "busy"}, f.order(t))
+		settled, err := mongotx.Retry(t.Context(), f.db, h, queuebox.RetryAfter(errors.New("busy"), 0), f.order(t))
 		require.NoError(t, err)
 		require.Equal(t, want, settled.Outcome)
 		m := f.message(t, h)
@@ -228,7 +228,7 @@ func (f *fixture) fail(t *testing.T) {
 	}
 	f.add(t, queuebox.NewMessage{})
 	h := f.claim(t, time.Minute)
-	settled, err := mongotx.DeadLetter(t.Context(), f.db, h, "invalid", "no address", f.order(t))
+	settled, err := mongotx.DeadLetter(t.Context(), f.db, h, "invalid", errors.New("no address"), f.order(t))
 	require.NoError(t, err)
 	require.Equal(t, queuebox.OutcomeDead, settled.Outcome)
 	require.Equal(t, "invalid", f.message(t, h).GetReasonCode())
@@ -318,7 +318,7 @@ func (f *fixture) invalid(t *testing.T) {
 	_, err = f.commit(t, t.Name(), queuebox.NewMessage{BatchKey: "b", BatchQueue: "mail "})
 	requireInvalid("batch_queue", err)
 	f.add(t, queuebox.NewMessage{})
-	_, err = mongotx.DeadLetter(t.Context(), f.db, f.claim(t, time.Minute), strings.Repeat("x", 256), "", nil)
+	_, err = mongotx.DeadLetter(t.Context(), f.db, f.claim(t, time.Minute), strings.Repeat("x", 256), nil, nil)
 	requireInvalid("reason_code", err)
 }
 
@@ -354,7 +354,7 @@ func (f *fixture) flow(t *testing.T) {
 	stored := f.message(t, member)
 	require.Equal(t, []string{"o", "g", "b", t.Name()},
 		[]string{stored.GetOrderingKey(), stored.GetGroupKey(), stored.GetBatchKey(), stored.GetBatchQueue()})
-	_, err := mongotx.DeadLetter(t.Context(), f.db, member, "", "", nil)
+	_, err := mongotx.DeadLetter(t.Context(), f.db, member, "", nil, nil)
 	require.NoError(t, err)
 	require.Equal(t, "callback", string(f.claim(t, time.Minute).Message().Payload))
 
@@ -388,7 +388,7 @@ func (f *fixture) inherits(t *testing.T) {
 	ctx := t.Context()
 	f.add(t, queuebox.NewMessage{GroupKey: "acme", BatchKey: "b"})
 	f.add(t, queuebox.NewMessage{AfterBatch: "b"})
-	_, err := f.claim(t, time.Minute).DeadLetter(ctx, "", "")
+	_, err := f.claim(t, time.Minute).DeadLetter(ctx, "", nil)
 	require.NoError(t, err)
 	_, err = f.claim(t, time.Minute).Complete(ctx)
 	require.NoError(t, err)
@@ -417,10 +417,10 @@ func (f *fixture) replaced(t *testing.T) {
 		state  queueboxv1.MessageState
 	}{
 		{func(h *queuebox.Handle) (queuebox.Settled, error) {
-			return mongotx.Retry(t.Context(), f.db, h, queuebox.RetryOptions{}, nil)
+			return mongotx.Retry(t.Context(), f.db, h, nil, nil)
 		}, queuebox.OutcomeCancelled, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED},
 		{func(h *queuebox.Handle) (queuebox.Settled, error) {
-			return mongotx.DeadLetter(t.Context(), f.db, h, "", "", nil)
+			return mongotx.DeadLetter(t.Context(), f.db, h, "", nil, nil)
 		}, queuebox.OutcomeCancelled, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED},
 		{func(h *queuebox.Handle) (queuebox.Settled, error) {
 			return mongotx.Complete(t.Context(), f.db, h, nil)

@@ -11,6 +11,7 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/private"
 )
 
 // pingInterval is how often a worker checks the connection that holds a handler's lock (CF6).
@@ -161,7 +162,7 @@ func (w *AdvisoryWorker[W]) lockInProcess(ctx context.Context, h *queuebox.Handl
 		return err
 	}
 	defer s.Close(false)
-	_, err = Settle(ctx, s.DB(work), w.schema, h, Complete(nil))
+	_, err = Settle(ctx, s.DB(work), w.schema, h, Complete())
 	return err
 }
 
@@ -194,7 +195,7 @@ func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Hand
 	}
 	// Commit on the connection that holds the lock. If that session has ended and lost the lock,
 	// the commit fails too.
-	_, err = Settle(completionContext(ctx, h), s.DB(work), w.schema, h, Complete(nil))
+	_, err = Settle(completionContext(ctx, h), s.DB(work), w.schema, h, Complete())
 	return err
 }
 
@@ -251,10 +252,10 @@ func (w *AdvisoryWorker[W]) unlock(ctx context.Context, s Session[W], key []byte
 
 // completionContext returns the context in which to complete a message after its handler has
 // succeeded. That is normally ctx. If a cancellation request or shutdown has cancelled ctx, it
-// returns h.Context() instead, so that the handler's finished work can still be committed (K10).
+// returns that of the claim, so that the handler's finished work can still be committed (K10).
 func completionContext(ctx context.Context, h *queuebox.Handle) context.Context {
 	if cause := context.Cause(ctx); errors.Is(cause, queuebox.ErrCancelled) || errors.Is(cause, queuebox.ErrStopped) {
-		return h.Context()
+		return private.Of[handleAPI](h).ClaimContext()
 	}
 	return ctx
 }

@@ -57,7 +57,7 @@ func Settle(ctx context.Context, db DB, schema Schema, h *queuebox.Handle, m Mar
 	if err := schema.check(m.action); err != nil {
 		return queuebox.Settled{}, err
 	}
-	s, err := h.Detach()
+	s, err := Detach(h)
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
@@ -66,9 +66,6 @@ func Settle(ctx context.Context, db DB, schema Schema, h *queuebox.Handle, m Mar
 	r := run{db: db, schema: schema, s: s, claim: claim{s.Queue(), s.MessageID(), s.Token()}, mark: m}
 	if m.action == actionComplete {
 		r.mark.result, r.followUps = s.Output()
-		if m.result != nil {
-			r.mark.result = m.result
-		}
 	}
 	return r.settle(ctx)
 }
@@ -76,7 +73,7 @@ func Settle(ctx context.Context, db DB, schema Schema, h *queuebox.Handle, m Mar
 type run struct {
 	db        DB
 	schema    Schema
-	s         *queuebox.DetachedClaim
+	s         DetachedClaim
 	claim     claim
 	mark      Mark
 	followUps []queuebox.FollowUp

@@ -139,7 +139,17 @@ func (s Schema) translate(op string, err error) error {
 		mysqlNumber(err) == mysqlInvalidArgument || mssqlNumber(err) == mssqlInvalidArgument
 	if match := argumentProblem.FindStringSubmatch(err.Error()); rejected && match != nil {
 		field := strings.Replace(match[1], "delay", "delay_ms", 1)
-		return queuebox.InvalidArgument(op, field, "is invalid: "+strings.TrimPrefix(match[0], "queuebox: "))
+		return InvalidArgument(op, field, "is invalid: "+strings.TrimPrefix(match[0], "queuebox: "))
 	}
 	return err
+}
+
+// InvalidArgument returns an error that matches queuebox.ErrInvalidArgument and names field.
+func InvalidArgument(op, field, description string) *queuebox.Error {
+	return &queuebox.Error{
+		Op:         op,
+		Reason:     queuebox.ReasonInvalidArgument,
+		Metadata:   map[string]string{"field": field},
+		Violations: []queuebox.FieldViolation{{Field: field, Description: description}},
+	}
 }

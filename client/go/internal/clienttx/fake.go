@@ -2,8 +2,10 @@ package clienttx
 
 import (
 	"context"
+	"errors"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/faketx"
 )
 
@@ -15,7 +17,7 @@ func IsFake(h *queuebox.Handle) bool { return faketx.From(h.Context()) != nil }
 // SettleFake settles a fake handle. It calls commit to run the application's part of the
 // transaction, and then reports m to the test.
 func SettleFake(ctx context.Context, h *queuebox.Handle, m Mark, commit func(context.Context) error) (queuebox.Settled, error) {
-	claim, err := h.Detach()
+	claim, err := Detach(h)
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
@@ -28,13 +30,12 @@ func SettleFake(ctx context.Context, h *queuebox.Handle, m Mark, commit func(con
 	}
 	claim.Resume()
 	ctx = context.WithoutCancel(ctx) // the transaction has committed
-	switch {
-	case m.action == actionRetry:
-		return h.Retry(ctx, queuebox.RetryOptions{Delay: m.delay, Error: m.errText})
-	case m.action == actionDeadLetter:
-		return h.DeadLetter(ctx, m.reasonCode, m.errText)
-	case m.result != nil:
-		return h.Complete(ctx, queuebox.WithResult(m.result))
+	cause := errors.New(m.errText)
+	switch m.action {
+	case actionRetry:
+		return h.Retry(ctx, &decision.RetryAfterError{Err: cause, Delay: m.delay})
+	case actionDeadLetter:
+		return h.DeadLetter(ctx, m.reasonCode, cause)
 	default:
 		return h.Complete(ctx)
 	}

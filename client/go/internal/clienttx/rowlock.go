@@ -14,6 +14,8 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/decision"
+	"github.com/queuebox/queuebox/client/go/internal/private"
 	"github.com/queuebox/queuebox/client/go/internal/stuck"
 )
 
@@ -55,7 +57,7 @@ type Worker struct {
 	Tasks []string
 
 	schema  Schema
-	sql     queuebox.LockSQL
+	sql     private.LockSQL
 	aborted abortedAttempts
 	stuck   *stuck.Detector // only for RunRowLock
 }
@@ -101,10 +103,9 @@ func (a *abortedAttempts) failure(key attemptKey) error {
 
 // prepare fills in the defaults of w.Config and fetches the queue's lock statements from the server.
 func (w *Worker) prepare(ctx context.Context) (err error) {
-	if w.sql, err = w.Client.LockSQL(ctx, w.Config); err != nil {
+	if w.sql, err = private.Of[clientAPI](w.Client).LockSQL(ctx, &w.Config); err != nil {
 		return err
 	}
-	w.Config = w.sql.Config
 	w.schema = Schema{w.sql.Dialect, w.SchemaName}
 	return w.schema.check("start worker")
 }
@@ -230,7 +231,7 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 		return false, err
 	}
 	if failure := cmp.Or(w.checkTask(m.Task()), w.aborted.failure(key)); failure != nil {
-		err := w.commit(ctx, tx, key, token, queuebox.SettlementFor(failure))
+		err := w.commit(ctx, tx, key, token, decision.For(failure))
 		return err == nil, err
 	}
 	// The handler must time out before the lease expires. The lease may be shorter than requested,
@@ -246,11 +247,11 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 		rollback(ctx, tx)
 		w.rejectCommitted(ctx, database(m), claim{w.Config.Queue, key.id, token})
 	}
-	// After maxAborts failures, the worker passes the error stored here to queuebox.SettlementFor.
+	// After maxAborts failures, the worker passes the error stored here to decision.For.
 	// Store a plain error that wraps nothing, so that the outcome is always a retry.
 	text := "the transaction failed: " + err.Error()
-	if s.Error != "" {
-		text = s.Error + "; " + text
+	if s.Text != "" {
+		text = s.Text + "; " + text
 	}
 	w.aborted.add(key, errors.New(text))
 	return true, fmt.Errorf("message %s: %s", key.id, text)
@@ -300,16 +301,16 @@ func (w *Worker) rejectCommitted(ctx context.Context, db DB, c claim) {
 	})
 }
 
-// commit settles the claim and commits. If the outcome in s is not OutcomeCompleted, it first rolls
+// commit settles the claim and commits. If the handler has failed, it first rolls
 // back the handler's writes.
-func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string, s queuebox.Settlement) error {
+func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string, s decision.Decision) error {
 	id := key.id
-	mark := Complete(nil)
-	if s.Outcome != queuebox.OutcomeCompleted {
-		w.Config.Logger.WarnContext(ctx, "handler failed", "queue", w.Config.Queue, "message_id", id, "attempt", key.attempt, "error", s.Error)
-		mark = Retry(queuebox.RetryOptions{Delay: s.Delay, Error: s.Error})
-		if s.Outcome == queuebox.OutcomeDead {
-			mark = DeadLetter(s.ReasonCode, s.Error)
+	mark := Complete()
+	if s.Action != decision.Complete {
+		w.Config.Logger.WarnContext(ctx, "handler failed", "queue", w.Config.Queue, "message_id", id, "attempt", key.attempt, "error", s.Text)
+		mark = Retry(s)
+		if s.Action == decision.DeadLetter {
+			mark = DeadLetter(s.Code, s.Text)
 		}
 		if err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT queuebox_handler"); err != nil {
 			return err
@@ -358,11 +359,11 @@ func (w *Worker) take(ctx context.Context, tx Tx, m *queuebox.Message, lease tim
 
 // handle runs the application's handler. If the handler succeeds, handle releases the savepoint
 // that takeAndHandle created for it.
-func (w *Worker) handle(ctx context.Context, tx Tx, id string, ping func(context.Context) error, timeout time.Duration) (s queuebox.Settlement) {
+func (w *Worker) handle(ctx context.Context, tx Tx, id string, ping func(context.Context) error, timeout time.Duration) (s decision.Decision) {
 	defer func() {
 		if v := recover(); v != nil {
 			w.Config.Logger.ErrorContext(ctx, "handler panicked", "queue", w.Config.Queue, "stack", string(debug.Stack()))
-			s = queuebox.SettlementFor(fmt.Errorf("panic: %v", v))
+			s = decision.For(fmt.Errorf("panic: %v", v))
 		}
 	}()
 	limited, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("%w after %v", queuebox.ErrHandlerTimeout, timeout))
@@ -381,10 +382,10 @@ func (w *Worker) handle(ctx context.Context, tx Tx, id string, ping func(context
 	if err == nil {
 		err = tx.Exec(ctx, releaseSavepoint)
 	}
-	s = queuebox.SettlementFor(err)
-	if s.Outcome == queuebox.OutcomeReleased {
+	s = decision.For(err)
+	if s.Action == decision.Release {
 		// There is no SQL statement that releases a claim, so treat Snooze as a retry.
-		s = queuebox.SettlementFor(queuebox.RetryAfter(errors.New(err.Error()), s.Delay))
+		s = decision.For(queuebox.RetryAfter(errors.New(err.Error()), s.Delay))
 	}
 	return s
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
@@ -49,11 +50,11 @@ var identifier = regexp.MustCompile(`^[A-Za-z0-9_-]{0,128}$`)
 func (s Schema) check(op string) error {
 	switch {
 	case s.Dialect != Postgres && s.Dialect != MySQL && s.Dialect != SQLServer && s.Dialect != SQLite:
-		return queuebox.InvalidArgument(op, "dialect", fmt.Sprintf("is %q; use a constant such as sqltx.Postgres", s.Dialect))
+		return InvalidArgument(op, "dialect", fmt.Sprintf("is %q; use a constant such as sqltx.Postgres", s.Dialect))
 	case !identifier.MatchString(s.Name):
-		return queuebox.InvalidArgument(op, "schema", fmt.Sprintf("is %q; use at most 128 letters, digits, underscores and hyphens", s.Name))
+		return InvalidArgument(op, "schema", fmt.Sprintf("is %q; use at most 128 letters, digits, underscores and hyphens", s.Name))
 	case s.Dialect == SQLite && s.Name != "":
-		return queuebox.InvalidArgument(op, "schema", "cannot be set on SQLite")
+		return InvalidArgument(op, "schema", "cannot be set on SQLite")
 	}
 	return nil
 }
@@ -184,13 +185,12 @@ type Mark struct {
 	reasonCode, errText string
 }
 
-// Complete completes a message. If result is nil, [Settle] stores the value from
-// queuebox.Queue.SetResult.
-func Complete(result []byte) Mark { return Mark{action: actionComplete, result: result} }
+// Complete completes a message. [Settle] adds the handle's result.
+func Complete() Mark { return Mark{action: actionComplete} }
 
 // Retry schedules a message for redelivery.
-func Retry(r queuebox.RetryOptions) Mark {
-	return Mark{action: actionRetry, delay: r.Delay, errText: errtext.Clean(r.Error, errtext.MaxBytes)}
+func Retry(d decision.Decision) Mark {
+	return Mark{action: actionRetry, delay: d.Delay, errText: errtext.Clean(d.Text, errtext.MaxBytes)}
 }
 
 // DeadLetter dead-letters a message.

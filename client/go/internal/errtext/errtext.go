@@ -32,7 +32,7 @@ func Describe(err error) string {
 		}
 		line := Clean(pending[0].Error(), MaxBytes)
 		kind := fmt.Sprintf("%T", pending[0])
-		if pkg, _, _ := strings.Cut(kind, "."); pkg != "*errors" && pkg != "*fmt" && pkg != "*queuebox" {
+		if pkg, _, _ := strings.Cut(kind, "."); pkg != "*errors" && pkg != "*fmt" && pkg != "*queuebox" && pkg != "*decision" {
 			line = kind + ": " + line
 		}
 		if len(lines) == 0 || line != lines[len(lines)-1] {

@@ -6,7 +6,7 @@ import "context"
 
 type key struct{}
 
-// With returns a context that carries a queuebox.TxRecorder.
+// With returns a context that carries the recorder of transactional enqueues.
 func With(ctx context.Context, recorder any) context.Context {
 	return context.WithValue(ctx, key{}, recorder)
 }

@@ -133,12 +133,8 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 		return object{}, err
 	case "await_cancel":
 		h := d.handles[c.ID]
-		select {
-		case <-h.CancelRequested():
-			return object{"cause": "cancelled"}, nil
-		case <-h.Context().Done():
-			return object{"cause": causeOf(h.Context())}, nil
-		}
+		<-h.Context().Done()
+		return object{"cause": causeOf(h.Context())}, nil
 	case "work":
 		return object{}, d.work(ctx, c)
 	default:
@@ -238,9 +234,9 @@ func settle(ctx context.Context, h *queuebox.Handle, action string) (queuebox.Se
 	case "complete":
 		return h.Complete(ctx)
 	case "retry":
-		return h.Retry(ctx, queuebox.RetryOptions{Error: "failed"})
+		return h.Retry(ctx, errors.New("failed"))
 	case "dead_letter":
-		return h.DeadLetter(ctx, "rejected", "failed")
+		return h.DeadLetter(ctx, "rejected", errors.New("failed"))
 	default:
 		return h.Release(ctx, 0)
 	}

@@ -6,94 +6,89 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/queuebox/queuebox/client/go/internal/private"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// transactionContract is the version of the [LockSQL] statements that this client supports.
+// privateAPI gives the subpackages the methods of clientAPI or handleAPI.
+type privateAPI = private.API
+
+type (
+	clientAPI struct{ *Client }
+	handleAPI struct{ *Handle }
+)
+
+// RecordTx passes the messages of [Queue.EnqueueTx] to a txRecorder. It must precede any other call.
+func (c clientAPI) RecordTx(recorder any) { c.txRecorder = recorder.(txRecorder) }
+
+// transactionContract is the version of the lock statements that this client supports.
 const transactionContract = 1
 
-// LockSQL holds the statements that RunRowLock and RunAdvisoryLock in packages pgxtx and sqltx get
-// from the server. See docs/concepts/claim-forms.md.
-//
-// LockSQL is a preview, so any release may change it.
-type LockSQL struct {
-	// Dialect names the database engine, such as "postgres" or "sqlite".
-	Dialect string
-	// Take claims a message inside a transaction. Lock tries to acquire an advisory lock without
-	// waiting, and Unlock releases it. All three are empty unless Dialect is "postgres" or "mysql".
-	Take, Lock, Unlock string
-	// Config is the worker's configuration with its defaults filled in.
-	Config WorkerConfig
-}
-
-// LockSQL fetches the lock statements of config.Queue. It returns ErrUnimplemented if the
-// storage engine has no SQL.
-//
-// LockSQL is a preview, so any release may change it.
-func (c *Client) LockSQL(ctx context.Context, config WorkerConfig) (LockSQL, error) {
+// LockSQL fills in the defaults of config, and fetches the lock statements of its queue. It returns
+// ErrUnimplemented if the storage engine has no SQL.
+func (c clientAPI) LockSQL(ctx context.Context, config *WorkerConfig) (private.LockSQL, error) {
 	if v := config.check(); v != nil {
-		return LockSQL{}, v.err("transaction sql")
+		return private.LockSQL{}, v.err("transaction sql")
 	}
-	resp, err := produce(ctx, c, "transaction sql", retryAlways,
+	*config = config.withDefaults(c.Client)
+	resp, err := produce(ctx, c.Client, "transaction sql", retryAlways,
 		c.admin.GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: config.Queue})
 	if err != nil {
-		return LockSQL{}, err
+		return private.LockSQL{}, err
 	}
 	if resp.GetContractVersion() != transactionContract {
-		return LockSQL{}, fmt.Errorf("queuebox: transaction sql: server uses contract version %d but this client supports version %d; use matching releases",
+		return private.LockSQL{}, fmt.Errorf("queuebox: transaction sql: server uses contract version %d but this client supports version %d; use matching releases",
 			resp.GetContractVersion(), transactionContract)
 	}
 	text := map[string]string{}
 	for _, s := range resp.GetStatements() {
 		text[s.GetName()] = s.GetSql()
 	}
-	return LockSQL{Dialect: resp.GetDialect(), Take: text["take"], Lock: text["lock"], Unlock: text["unlock"], Config: config.withDefaults(c)}, nil
+	return private.LockSQL{Dialect: resp.GetDialect(), Take: text["take"], Lock: text["lock"], Unlock: text["unlock"]}, nil
 }
 
-// DetachedClaim is a claim that the application is settling in a database transaction. Report the
+// ClaimContext is like Handle.Context, but a cancellation request does not end it.
+func (h handleAPI) ClaimContext() context.Context { return h.ctx }
+
+// detachedClaim is a claim that the application is settling in a database transaction. Report the
 // result by calling Settled, Lost, Unknown or Resume. Only the first such call has an effect.
-//
-// DetachedClaim is a preview, so any release may change it.
-type DetachedClaim struct {
+type detachedClaim struct {
 	handle *Handle
 	once   sync.Once
 }
 
-// Detach prepares the claim for settlement in a database transaction. Most programs use pgxtx,
-// sqltx or mongotx instead of calling it directly.
+// Detach prepares the claim for settlement in a database transaction.
 //
 // Detach stops lease renewal. Lease expiry then no longer cancels the handle's context, because the
 // transaction's lock on the message row keeps other workers from claiming the message. Detach
 // returns ErrClaimLost if the claim is lost, and ErrAlreadySettled if the handle is already settled
 // or detached.
-//
-// Detach is a preview, so any release may change it.
-func (h *Handle) Detach() (*DetachedClaim, error) {
+func (h handleAPI) Detach() (private.DetachedClaim[Client, FollowUp], error) {
 	if _, _, err := h.beginSettle("detach"); err != nil {
 		return nil, err
 	}
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	h.detached = true
-	return &DetachedClaim{handle: h}, nil
+	return &detachedClaim{handle: h.Handle}, nil
 }
 
 // Client returns the client that made the claim.
-func (s *DetachedClaim) Client() *Client { return s.handle.renewer.client }
+func (s *detachedClaim) Client() *Client { return s.handle.renewer.client }
 
 // Queue returns the name of the message's queue.
-func (s *DetachedClaim) Queue() string { return s.handle.message.Queue }
+func (s *detachedClaim) Queue() string { return s.handle.message.Queue }
 
 // MessageID returns the message ID.
-func (s *DetachedClaim) MessageID() string { return s.handle.message.ID }
+func (s *detachedClaim) MessageID() string { return s.handle.message.ID }
 
 // Token returns the claim token. It is a secret and must not be logged.
-func (s *DetachedClaim) Token() string { return *s.handle.token }
+func (s *detachedClaim) Token() string { return *s.handle.token }
 
 // Output returns the values from [Queue.SetResult] and [Queue.FollowUp]. A transaction that
 // completes the message must store them. The follow-ups have the group and the batch that they
 // inherit, because the server cannot tell which message the transaction has completed.
-func (s *DetachedClaim) Output() (result []byte, followUps []FollowUp) {
+func (s *detachedClaim) Output() (result []byte, followUps []FollowUp) {
 	result, followUps = s.handle.output()
 	followUps = slices.Clone(followUps)
 	for i := range followUps {
@@ -117,11 +112,11 @@ func (f *FollowUp) inherit(parent *Message) {
 }
 
 // Settled records that the transaction committed, and cancels the handle's context.
-func (s *DetachedClaim) Settled() { s.once.Do(func() { s.handle.finish(ErrAlreadySettled) }) }
+func (s *detachedClaim) Settled() { s.once.Do(func() { s.handle.finish(ErrAlreadySettled) }) }
 
 // Lost records that the database refused the claim, and cancels the handle's context. It
 // returns an error that matches ErrClaimLost, unless Settled, Unknown or Resume was called first.
-func (s *DetachedClaim) Lost() error {
+func (s *detachedClaim) Lost() error {
 	s.once.Do(func() {
 		s.handle.finish(lossOf("client transaction", "", "the claim is no longer valid in this database; roll back the transaction"))
 	})
@@ -130,10 +125,10 @@ func (s *DetachedClaim) Lost() error {
 
 // Unknown records that the commit could not be confirmed, and cancels the handle's context. If the
 // transaction did not commit, the message is redelivered.
-func (s *DetachedClaim) Unknown(err error) {
+func (s *detachedClaim) Unknown(err error) {
 	s.once.Do(func() { s.handle.finish(fmt.Errorf("queuebox: client transaction: %w: %w", ErrOutcomeUnknown, err)) })
 }
 
 // Resume restarts lease renewal after a rollback. If the lease has expired in the meantime, the
 // claim is lost.
-func (s *DetachedClaim) Resume() { s.once.Do(s.handle.resume) }
+func (s *detachedClaim) Resume() { s.once.Do(s.handle.resume) }

@@ -1,0 +1,93 @@
+// Package decision interprets a handler's return value, for every kind of worker.
+package decision
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/errtext"
+)
+
+// Action is a way to settle a claim.
+type Action int
+
+// The actions.
+const (
+	Complete Action = iota
+	Retry
+	DeadLetter
+	Release
+)
+
+// NoDelay makes a retried message claimable at once. A zero delay selects the queue's retry policy.
+const NoDelay time.Duration = -1
+
+// RetryAfterError is the result of queuebox.RetryAfter.
+type RetryAfterError struct {
+	Err   error
+	Delay time.Duration
+}
+
+func (e *RetryAfterError) Error() string { return e.Err.Error() }
+func (e *RetryAfterError) Unwrap() error { return e.Err }
+
+// RejectError is the result of queuebox.Reject.
+type RejectError struct {
+	Err  error
+	Code string
+}
+
+func (e *RejectError) Error() string { return e.Err.Error() }
+func (e *RejectError) Unwrap() error { return e.Err }
+
+// SnoozeError is the result of queuebox.Snooze.
+type SnoozeError struct{ Delay time.Duration }
+
+func (e *SnoozeError) Error() string { return "snoozed for " + e.Delay.String() }
+
+// UnhandledError says that there is no handler for a task.
+type UnhandledError struct{ Task string }
+
+func (e *UnhandledError) Error() string {
+	if e.Task == "" {
+		return "no handler for messages without a task"
+	}
+	return fmt.Sprintf("no handler for task %q", e.Task)
+}
+
+// Decision is the settlement that a handler asked for. It holds a copy of the error's text so that
+// the worker need not call the error's methods again: they are application code and can panic.
+type Decision struct {
+	Action     Action
+	Text, Code string
+	Delay      time.Duration
+	// PlainError reports that the handler's error has none of this package's types.
+	PlainError bool
+	// Unhandled reports that the worker has no handler for the message.
+	Unhandled bool
+	// Err is the error to record in the handler's span.
+	Err error
+}
+
+// For interprets a handler's return value. It calls methods of err, so the caller must recover from
+// panics.
+func For(err error) Decision {
+	if err == nil {
+		return Decision{Action: Complete}
+	}
+	d := Decision{Action: Retry, Text: errtext.Describe(err), Err: err}
+	if reject, ok := compat.AsType[*RejectError](err); ok {
+		d.Action = DeadLetter
+		d.Code = reject.Code
+	} else if retry, ok := compat.AsType[*RetryAfterError](err); ok {
+		d.Delay = retry.Delay
+	} else if snooze, ok := compat.AsType[*SnoozeError](err); ok {
+		d = Decision{Action: Release, Delay: snooze.Delay}
+	} else if unhandled, ok := compat.AsType[*UnhandledError](err); ok {
+		d = Decision{Action: Release, Text: unhandled.Error(), Unhandled: true}
+	} else {
+		d.PlainError = true
+	}
+	return d
+}
