@@ -30,7 +30,7 @@ func (h *harness) inProcess(opts ...queuebox.Option) *queuebox.Client {
 // runWorker handles the queue "q" until ctx ends. The channel receives the result of Worker.Run.
 func runWorker(ctx context.Context, client *queuebox.Client, handle func()) <-chan error {
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
-	queuebox.NewQueue[string, string](client, "q").Handle(worker, func(_ context.Context, job *queuebox.Job[string]) (string, error) {
+	queuebox.NewResultQueue[string, string](client, "q").Handle(worker, func(_ context.Context, job *queuebox.Job[string]) (string, error) {
 		handle()
 		return job.Data, nil
 	})
@@ -96,7 +96,7 @@ func TestClientHasFullAccessUnlessItHasAToken(t *testing.T) {
 	client := h.inProcess()
 	ctx, stop := context.WithCancel(h.ctx())
 	worked := runWorker(ctx, client, func() {})
-	_, err = queuebox.NewQueue[string, string](client, "q").Call(h.ctx(), "streams have access too")
+	_, err = queuebox.NewResultQueue[string, string](client, "q").Call(h.ctx(), "streams have access too")
 	require.NoError(t, err)
 	stop()
 	require.NoError(t, <-worked)
@@ -130,7 +130,7 @@ func TestClientIsExemptFromConnectionLimitsAndAge(t *testing.T) {
 		_, err := queueboxv1.NewWorkerServiceClient(clients[0].Conn()).Heartbeat(ctx)
 		require.NoError(t, err)
 		for _, client := range clients {
-			_, err := queuebox.NewQueue[string, string](client, "q").Call(h.ctx(), "hello")
+			_, err := queuebox.NewResultQueue[string, string](client, "q").Call(h.ctx(), "hello")
 			require.NoError(t, err)
 			require.Zero(t, h.value(`queuebox_connections_closed_total{cause="max_client_connections"}`))
 			time.Sleep(2 * time.Minute)

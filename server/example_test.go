@@ -37,7 +37,7 @@ func Example() {
 	})
 	check(err)
 
-	greetings := queuebox.NewQueue[string, string](client, "greetings")
+	greetings := queuebox.NewResultQueue[string, string](client, "greetings")
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Concurrency: 10})
 	greetings.Handle(worker, func(_ context.Context, job *queuebox.Job[string]) (string, error) {
 		return "Hello, " + job.Data, nil

@@ -36,8 +36,8 @@ func runRaw(ctx context.Context, w *Worker, handlers ...Handler) error {
 	return w.Run(ctx)
 }
 
-func rawQueue(c *Client) *Queue[string, any] {
-	return NewQueue[string, any](c, "q").WithCodec(RawCodec{})
+func rawQueue(c *Client) *ResultQueue[string, any] {
+	return NewResultQueue[string, any](c, "q").WithCodec(RawCodec{})
 }
 
 func requireRetry(t *testing.T, c call, text string) {
@@ -236,7 +236,7 @@ func TestK11_NilResultIsNotStoredAndDecodeErrorIsNotLogged(t *testing.T) {
 		f.putAgain("secret")
 		var log logText
 		w := NewWorker(c, WorkerConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-		NewQueue[int, *int](c, "q").Handle(w, func(context.Context, *Job[int]) (*int, error) { return nil, nil })
+		NewResultQueue[int, *int](c, "q").Handle(w, func(context.Context, *Job[int]) (*int, error) { return nil, nil })
 		runFor(t, time.Second, w)
 		require.Empty(t, f.seen("complete")[0].req.(*queueboxv1.CompleteRequest).GetResult())
 		decoderText := f.seen("dead-letter")[0].req.(*queueboxv1.DeadLetterRequest).GetError()
@@ -381,5 +381,28 @@ func TestK7_WorkerOutlivesAMissingProxyRoute(t *testing.T) {
 		f.put(1)
 		runFor(t, time.Minute, NewWorker(c, WorkerConfig{Queue: "q"}), func(context.Context, *Handle) error { return nil })
 		require.Len(t, f.seen("complete"), 2)
+	})
+}
+
+func TestK11_HandlerWithoutAResultStoresNone(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(2)
+		w := NewWorker(c, WorkerConfig{})
+		NewQueue[string](c, "plain").WithCodec(RawCodec{}).Handle(w, func(context.Context, *Job[string]) error {
+			time.Sleep(time.Second)
+			return nil
+		})
+		NewResultQueue[string, struct{}](c, "empty").WithCodec(RawCodec{}).Handle(w, func(context.Context, *Job[string]) (struct{}, error) {
+			time.Sleep(time.Second)
+			return struct{}{}, nil
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, w.Run(ctx))
+		require.Len(t, f.seen("complete"), 2)
+		for _, c := range f.seen("complete") {
+			require.Empty(t, c.req.(*queueboxv1.CompleteRequest).GetResult())
+			require.Empty(t, c.req.(*queueboxv1.CompleteRequest).GetResultError())
+		}
 	})
 }

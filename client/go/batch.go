@@ -85,17 +85,17 @@ func (c *Client) ReleaseBatch(ctx context.Context, queue, key string) (Batch, er
 }
 
 // GetBatch returns the progress of a batch whose home is q. See [Client.GetBatch].
-func (q *Queue[T, R]) GetBatch(ctx context.Context, key string) (Batch, error) {
+func (q *Queue[T]) GetBatch(ctx context.Context, key string) (Batch, error) {
 	return q.client.GetBatch(ctx, q.name, key)
 }
 
 // CancelBatch cancels a batch whose home is q. See [Client.CancelBatch].
-func (q *Queue[T, R]) CancelBatch(ctx context.Context, key string) (CancelledBatch, error) {
+func (q *Queue[T]) CancelBatch(ctx context.Context, key string) (CancelledBatch, error) {
 	return q.client.CancelBatch(ctx, q.name, key)
 }
 
 // ReleaseBatch accepts the failures of a batch whose home is q. See [Client.ReleaseBatch].
-func (q *Queue[T, R]) ReleaseBatch(ctx context.Context, key string) (Batch, error) {
+func (q *Queue[T]) ReleaseBatch(ctx context.Context, key string) (Batch, error) {
 	return q.client.ReleaseBatch(ctx, q.name, key)
 }
 

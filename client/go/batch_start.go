@@ -32,7 +32,7 @@ type Member struct {
 
 // Member returns a message for q, to pass to the StartBatch method of any queue. If data cannot be
 // encoded, StartBatch returns the error.
-func (q *Queue[T, R]) Member(data T, opts ...EnqueueOption) Member {
+func (q *Queue[T]) Member(data T, opts ...EnqueueOption) Member {
 	m, v := q.encode(data, opts)
 	return Member{NewMessage: m, Queue: q.name, unencodable: v, settings: q.settings}
 }
@@ -50,7 +50,7 @@ type StartedBatch struct {
 // StartBatch enqueues the members, and adds data to q as a callback that runs once they have all
 // finished. The options apply to the callback, whose handler finds the counts in
 // Message.BatchOutcome. See [Client.StartBatch] for retries and empty lists.
-func (q *Queue[T, R]) StartBatch(ctx context.Context, members []Member, data T, opts ...EnqueueOption) (StartedBatch, error) {
+func (q *Queue[T]) StartBatch(ctx context.Context, members []Member, data T, opts ...EnqueueOption) (StartedBatch, error) {
 	callback, v := q.encode(data, opts)
 	if v != nil {
 		return StartedBatch{}, v.err("start batch")

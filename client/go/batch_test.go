@@ -29,8 +29,8 @@ func TestStartBatch_SendsTheCallbackLastAndRetriesWithTheSameKeys(t *testing.T) 
 			}
 			return nil, nil
 		}
-		members := slices.Repeat([]Member{NewQueue[int, any](c, "rows").Member(1)}, 1001)
-		started, err := NewQueue[int, any](c, "reports").StartBatch(t.Context(), members, 2)
+		members := slices.Repeat([]Member{NewQueue[int](c, "rows").Member(1)}, 1001)
+		started, err := NewQueue[int](c, "reports").StartBatch(t.Context(), members, 2)
 		require.NoError(t, err)
 		calls := batchEnqueues(f)
 		require.Len(t, calls, 3)
@@ -66,7 +66,7 @@ func TestStartBatch_ReportsThatAnEarlierRequestWasApplied(t *testing.T) {
 
 func TestStartBatch_SendsNothingIfAMessageIsInvalid(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		q := NewQueue[any, any](c, "q")
+		q := NewQueue[any](c, "q")
 		start := func(last Member, opts ...EnqueueOption) error {
 			return errorOf(q.StartBatch(t.Context(), append(make([]Member, 1000), last), nil, opts...))
 		}

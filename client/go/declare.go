@@ -50,7 +50,7 @@ type Declared struct {
 // WithSettings returns a copy of q with settings. A [Worker] and [Queue.Claim] declare them before
 // their first claim. The first enqueue declares them in the background, as [Queue.Declare] does; it
 // neither waits for that nor fails with it.
-func (q *Queue[T, R]) WithSettings(s QueueSettings) *Queue[T, R] {
+func (q *Queue[T]) WithSettings(s QueueSettings) *Queue[T] {
 	c := *q
 	c.settings = &s
 	return &c
@@ -59,7 +59,7 @@ func (q *Queue[T, R]) WithSettings(s QueueSettings) *Queue[T, R] {
 // Declare creates the queue with s. If the queue exists and the caller has the worker role, s
 // replaces its previous declaration, unless a [Worker] made that. An operator's values win. Declare
 // logs a warning for each setting that does not take effect.
-func (q *Queue[T, R]) Declare(ctx context.Context, s QueueSettings) (Declared, error) {
+func (q *Queue[T]) Declare(ctx context.Context, s QueueSettings) (Declared, error) {
 	return q.client.declare(ctx, q.name, &s, true)
 }
 

@@ -1,11 +1,11 @@
 // Package queuebox is the Go client for QueueBox, a pull queue that stores its messages in a SQL
 // database or in MongoDB.
 //
-// A [Queue] binds a queue name to a payload type and a result type. Producers enqueue to it, and a
+// A [Queue] binds a queue name to a payload type. Producers enqueue to it, and a
 // consumer claims its messages. Each claim is a [Handle]:
 //
 //	client, err := queuebox.Dial("") // QUEUEBOX_SERVER, or 127.0.0.1:7420
-//	mail := queuebox.NewQueue[string, any](client, "mail")
+//	mail := queuebox.NewQueue[string](client, "mail")
 //	sent, err := mail.Enqueue(ctx, "ada@example.com")
 //
 //	jobs, err := mail.Claim(ctx, queuebox.ClaimOptions{Wait: queuebox.WaitForever})
@@ -17,12 +17,12 @@
 // settles for you, and adds concurrency, timeouts and graceful shutdown:
 //
 //	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Concurrency: 8})
-//	mail.Handle(worker, func(ctx context.Context, job *queuebox.Job[string]) (any, error) {
-//		return nil, send(ctx, job.Data)
+//	mail.Handle(worker, func(ctx context.Context, job *queuebox.Job[string]) error {
+//		return send(ctx, job.Data)
 //	})
 //	err = worker.Run(ctx)
 //
-// [Queue.Wait] returns the result to the producer. [NewTask] puts several kinds of message on one
+// A [ResultQueue] returns results to the producer. [NewTask] puts several kinds of message on one
 // queue, and [Worker.Status] serves health checks. [Handler] describes errors, timeouts and
 // cancellation. Package queueboxtest runs handlers in unit tests. [Client.Enqueue] and
 // [Client.Claim] work with bytes.

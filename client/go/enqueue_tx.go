@@ -27,7 +27,7 @@ type txRecorder interface {
 
 // EnqueueTx encodes data and adds it to the queue if tx commits. It needs no server.
 // The result identifies the message in calls to Wait and Cancel. See the function [EnqueueTx].
-func (q *Queue[T, R]) EnqueueTx(ctx context.Context, tx Tx, data T, opts ...EnqueueOption) (Target, error) {
+func (q *Queue[T]) EnqueueTx(ctx context.Context, tx Tx, data T, opts ...EnqueueOption) (Target, error) {
 	m, err := q.Encode(data, opts...)
 	if err != nil {
 		return Target{}, err

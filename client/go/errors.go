@@ -73,7 +73,7 @@ var (
 	// redelivered.
 	ErrOutcomeUnknown = errors.New("queuebox: settlement outcome unknown")
 	// ErrResultDropped means that a message was completed, but its result could not be stored. Do
-	// not repeat the work. [Queue.Wait] returns it.
+	// not repeat the work. [ResultQueue.Wait] returns it.
 	ErrResultDropped = errors.New("queuebox: the work completed, but its result was dropped")
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("queuebox: client closed")

@@ -14,12 +14,12 @@ import (
 
 func ExampleJobHandler() {
 	type Order struct{ Quantity, Price int }
-	orders := queuebox.NewQueue[Order, int](client, "orders")
+	orders := queuebox.NewResultQueue[Order, int](client, "orders")
 	total := func(_ context.Context, job *queuebox.Job[Order]) (int, error) {
 		return job.Data.Quantity * job.Data.Price, nil
 	}
 
-	report, _ := queueboxtest.Run(ctx, orders, total, Order{Quantity: 3, Price: 5})
+	report, _ := queueboxtest.RunResult(ctx, orders, total, Order{Quantity: 3, Price: 5})
 	fmt.Println(report.Outcome, report.Result)
 	// Output: COMPLETED 15
 }
@@ -36,7 +36,7 @@ func ExampleJobHandler_cancellation() {
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	cancel(queuebox.ErrCancelled)
-	report, _ := queueboxtest.Run(ctx, greetings, handler, "Ada")
+	report, _ := queueboxtest.RunResult(ctx, greetings, handler, "Ada")
 	fmt.Println(report.Outcome, report.Result)
 	// Output: COMPLETED partial result
 }
@@ -46,7 +46,7 @@ func ExampleRetryAfter() {
 		return "", queuebox.RetryAfter(errors.New("mailbox is full"), time.Hour)
 	}
 
-	report, _ := queueboxtest.Run(ctx, greetings, handler, "Ada")
+	report, _ := queueboxtest.RunResult(ctx, greetings, handler, "Ada")
 	fmt.Println(report.Outcome, report.Delay, report.Error)
 	// Output: RETRIED 1h0m0s mailbox is full
 }
@@ -56,7 +56,7 @@ func ExampleReject() {
 		return "", queuebox.Reject("unknown_user", errors.New("the account was deleted"))
 	}
 
-	report, _ := queueboxtest.Run(ctx, greetings, handler, "Ada")
+	report, _ := queueboxtest.RunResult(ctx, greetings, handler, "Ada")
 	fmt.Println(report.Outcome, report.ReasonCode, report.Error)
 	// Output: DEAD unknown_user the account was deleted
 }
@@ -66,15 +66,15 @@ func ExampleSnooze() {
 		return "", queuebox.Snooze(30 * time.Second) // for example, after reaching a rate limit
 	}
 
-	report, _ := queueboxtest.Run(ctx, greetings, handler, "Ada")
+	report, _ := queueboxtest.RunResult(ctx, greetings, handler, "Ada")
 	fmt.Println(report.Outcome, report.Delay)
 	// Output: RELEASED 30s
 }
 
 func ExampleQueue_FollowUp() {
-	signups := queuebox.NewQueue[string, any](client, "signups")
-	handler := func(_ context.Context, job *queuebox.Job[string]) (any, error) {
-		return nil, greetings.FollowUp(job.Handle, job.Data, queuebox.WithDelay(time.Hour))
+	signups := queuebox.NewQueue[string](client, "signups")
+	handler := func(_ context.Context, job *queuebox.Job[string]) error {
+		return greetings.FollowUp(job.Handle, job.Data, queuebox.WithDelay(time.Hour))
 	}
 
 	report, _ := queueboxtest.Run(ctx, signups, handler, "Ada")
@@ -96,7 +96,7 @@ func ExampleMiddleware() {
 		}
 	}
 
-	_, _ = queueboxtest.Run(ctx, greetings, greet, "Ada", announce("outer"), announce("inner"))
+	_, _ = queueboxtest.RunResult(ctx, greetings, greet, "Ada", announce("outer"), announce("inner"))
 	// Output:
 	// outer starts greetings
 	// inner starts greetings

@@ -25,7 +25,7 @@ var (
 	client *queuebox.Client // from Dial
 	handle *queuebox.Handle // from Client.Claim, or a handler's argument
 
-	greetings = queuebox.NewQueue[string, string](client, "greetings")
+	greetings = queuebox.NewResultQueue[string, string](client, "greetings")
 )
 
 func greet(_ context.Context, job *queuebox.Job[string]) (string, error) {
@@ -41,7 +41,7 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer func() { _ = client.Close() }()
-	mail := queuebox.NewQueue[string, any](client, "mail")
+	mail := queuebox.NewQueue[string](client, "mail")
 
 	jobs, err := mail.Claim(ctx, queuebox.ClaimOptions{Wait: queuebox.WaitForever})
 	if err != nil {
@@ -75,7 +75,7 @@ func ExampleWorker() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	greetings := queuebox.NewQueue[string, string](client, "greetings")
+	greetings := queuebox.NewResultQueue[string, string](client, "greetings")
 	if _, err := greetings.Enqueue(ctx, "Ada"); err != nil {
 		log.Print(err)
 		return
@@ -105,7 +105,7 @@ func ExampleQueue_Enqueue() {
 	recorder := queueboxtest.NewRecorder() // in place of Dial
 	defer recorder.Close()
 	type Receipt struct{ Order int }
-	receipts := queuebox.NewQueue[Receipt, any](recorder.Client, "receipts")
+	receipts := queuebox.NewQueue[Receipt](recorder.Client, "receipts")
 
 	_, err := receipts.Enqueue(ctx, Receipt{Order: 17},
 		queuebox.WithIdempotencyKey("receipt-17"), queuebox.WithMaxAttempts(3), queuebox.WithPriority(10))
@@ -121,7 +121,7 @@ func ExampleQueue_Enqueue() {
 func ExampleQueue_Enqueue_scheduled() {
 	recorder := queueboxtest.NewRecorder() // in place of Dial
 	defer recorder.Close()
-	reminders := queuebox.NewQueue[string, any](recorder.Client, "reminders")
+	reminders := queuebox.NewQueue[string](recorder.Client, "reminders")
 
 	meeting := time.Date(2040, time.May, 1, 9, 0, 0, 0, time.UTC)
 	_, err := reminders.Enqueue(ctx, "Ada", queuebox.WithAvailableTime(meeting.Add(-time.Hour)), queuebox.WithExpireTime(meeting))
@@ -138,7 +138,7 @@ func ExampleQueue_Enqueue_scheduled() {
 func ExampleQueue_EnqueueBatch() {
 	recorder := queueboxtest.NewRecorder() // in place of Dial
 	defer recorder.Close()
-	events := queuebox.NewQueue[string, any](recorder.Client, "events")
+	events := queuebox.NewQueue[string](recorder.Client, "events")
 
 	ordered := []queuebox.EnqueueOption{queuebox.WithOrderingKey("order-17")}
 	sent, err := events.EnqueueBatch(ctx, []queuebox.Item[string]{{Data: "created", Options: ordered}, {Data: "paid", Options: ordered}})
@@ -151,7 +151,7 @@ func ExampleQueue_EnqueueBatch() {
 }
 
 func ExampleQueue_WithCodec() {
-	pages := queuebox.NewQueue[[]byte, any](client, "pages").WithCodec(queuebox.RawCodec{})
+	pages := queuebox.NewQueue[[]byte](client, "pages").WithCodec(queuebox.RawCodec{})
 	m, err := pages.Encode([]byte("<p>Hello</p>"), queuebox.WithContentType("text/html"))
 	if err != nil {
 		panic(err)
@@ -172,12 +172,12 @@ func (strictJSON) Unmarshal(data []byte, v any) error {
 // A codec can validate payloads. The worker dead-letters those that it refuses.
 func ExampleQueue_WithCodec_strict() {
 	type Order struct{ ID int }
-	orders := queuebox.NewQueue[Order, any](client, "orders").WithCodec(strictJSON{})
+	orders := queuebox.NewQueue[Order](client, "orders").WithCodec(strictJSON{})
 	fmt.Println(orders.Codec().Unmarshal([]byte(`{"ID": 17, "Gift": true}`), new(Order)))
 	// Output: json: unknown field "Gift"
 }
 
-func ExampleQueue_Call() {
+func ExampleResultQueue_Call() {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	greeting, err := greetings.Call(ctx, "Ada")
 	cancel()
@@ -203,7 +203,7 @@ func ExampleQueue_Wait() {
 
 // One worker consumes two queues, each with its own limits.
 func ExampleQueue_Handle() {
-	bulk := queuebox.NewQueue[string, string](client, "greetings.bulk")
+	bulk := queuebox.NewResultQueue[string, string](client, "greetings.bulk")
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{HandlerTimeout: time.Minute})
 	greetings.Handle(worker, greet, queuebox.WithConcurrency(50))
 	bulk.Handle(worker, greet, queuebox.WithHandlerTimeout(time.Hour))

@@ -2,8 +2,6 @@ package queuebox
 
 import (
 	"context"
-	"errors"
-	"reflect"
 )
 
 // ReasonCodeDecodeError is the reason code of a message that was dead-lettered because its payload
@@ -29,20 +27,18 @@ type Job[T any] struct {
 	Handle *Handle
 }
 
-// JobHandler processes one job. Returning a nil error completes the message and stores the result;
-// nothing is stored for a nil result. Errors, panics and ctx are treated as for a [Handler].
+// JobHandler processes one job. Returning nil completes the message. Errors, panics and ctx are
+// treated as for a [Handler].
 //
 // If the payload cannot be decoded, the worker dead-letters the message with
-// [ReasonCodeDecodeError] and does not call the handler. If the result cannot be encoded or is too
-// large, the worker logs a warning and completes the message without it; see [ErrResultDropped]. If
-// a follow-up can never be stored, the worker dead-letters the message with
-// [ReasonCodeInvalidFollowUp].
-type JobHandler[T, R any] func(ctx context.Context, job *Job[T]) (R, error)
+// [ReasonCodeDecodeError] and does not call the handler. If a follow-up can never be stored, the
+// worker dead-letters the message with [ReasonCodeInvalidFollowUp].
+type JobHandler[T any] func(ctx context.Context, job *Job[T]) error
 
 // Handle registers the queue's handler with w. It must be called before [Worker.Run]. If the
 // handler is nil or an option is invalid, Run returns an error. So it does if the queue's tasks
 // disagree about its concurrency, lease or settings.
-func (q *Queue[T, R]) Handle(w *Worker, handler JobHandler[T, R], opts ...HandlerOption) {
+func (q *Queue[T]) Handle(w *Worker, handler JobHandler[T], opts ...HandlerOption) {
 	s := subscription{queue: q.name, task: q.task, settings: q.settings}
 	for _, o := range opts {
 		o(&s.options)
@@ -53,55 +49,21 @@ func (q *Queue[T, R]) Handle(w *Worker, handler JobHandler[T, R], opts ...Handle
 	w.subscriptions = append(w.subscriptions, s)
 }
 
-// decoding returns a Handler that decodes the payload, calls handler and sets the result.
-func (q *Queue[T, R]) decoding(handler JobHandler[T, R]) Handler {
+// decoding returns a Handler that decodes the payload and calls handler.
+func (q *Queue[T]) decoding(handler JobHandler[T]) Handler {
 	return func(ctx context.Context, h *Handle) error {
 		job, err := q.decode(h)
 		if err != nil {
 			return Reject(ReasonCodeDecodeError, err)
 		}
-		result, err := handler(ctx, job)
-		if err != nil {
-			return err
-		}
-		if err := q.SetResult(h, result); errors.Is(err, ErrInvalidArgument) {
-			h.dropResult(err)
-		}
-		return nil // any other error means that the claim has ended or is already being settled
+		return handler(ctx, job)
 	}
 }
 
-func (q *Queue[T, R]) decode(h *Handle) (*Job[T], error) {
+func (q *Queue[T]) decode(h *Handle) (*Job[T], error) {
 	job := &Job[T]{Message: h.Message(), Handle: h}
 	err := q.codec.Unmarshal(job.Payload, &job.Data)
 	return job, err
-}
-
-// SetResult sets the result to store when h is completed. A handler normally returns its result
-// instead. However, a handler that uses pgxtx.Complete, sqltx.Complete or mongotx.Complete must
-// call SetResult first, because those functions complete the message before the handler returns.
-//
-// SetResult returns an error if the result cannot be encoded, the claim has ended or a settlement
-// has begun.
-func (q *Queue[T, R]) SetResult(h *Handle, result R) error {
-	if isNil(result) {
-		return h.SetResult(nil)
-	}
-	encoded, err := q.encodeResult(result)
-	if err != nil {
-		return invalid("result", "cannot be encoded: %v", err).err("complete")
-	}
-	return h.SetResult(encoded)
-}
-
-// encodeResult turns a panic into an error, because a retry would repeat work that has succeeded.
-func (q *Queue[T, R]) encodeResult(result R) (encoded []byte, err error) {
-	defer func() {
-		if v := recover(); v != nil {
-			err = &panicError{panicText(v)}
-		}
-	}()
-	return q.codec.Marshal(result)
 }
 
 // FollowUp adds a message that is enqueued to q atomically with the completion of h. If h is not
@@ -112,7 +74,7 @@ func (q *Queue[T, R]) encodeResult(result R) (encoded []byte, err error) {
 // FollowUp returns an error if the message is invalid, the claim has ended or a settlement has
 // begun. Inside the callback of pgxtx.Complete, sqltx.Complete or mongotx.Complete, use that
 // package's Enqueue instead, which inherits nothing.
-func (q *Queue[T, R]) FollowUp(h *Handle, data T, opts ...EnqueueOption) error {
+func (q *Queue[T]) FollowUp(h *Handle, data T, opts ...EnqueueOption) error {
 	m, err := q.Encode(data, opts...)
 	if err != nil {
 		return err
@@ -122,13 +84,4 @@ func (q *Queue[T, R]) FollowUp(h *Handle, data T, opts ...EnqueueOption) error {
 	}
 	h.renewer.client.declareInBackground(q.name, q.settings)
 	return h.addFollowUp(FollowUp{NewMessage: m, Queue: q.name})
-}
-
-func isNil(v any) bool {
-	switch value := reflect.ValueOf(v); value.Kind() {
-	case reflect.Pointer, reflect.Map, reflect.Slice:
-		return value.IsNil()
-	default:
-		return v == nil
-	}
 }

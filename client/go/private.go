@@ -85,7 +85,7 @@ func (s *detachedClaim) MessageID() string { return s.handle.message.ID }
 // Token returns the claim token. It is a secret and must not be logged.
 func (s *detachedClaim) Token() string { return *s.handle.token }
 
-// Output returns the values from [Queue.SetResult] and [Queue.FollowUp]. A transaction that
+// Output returns the values from [ResultQueue.SetResult] and [Queue.FollowUp]. A transaction that
 // completes the message must store them. The follow-ups have the group and the batch that they
 // inherit, because the server cannot tell which message the transaction has completed.
 func (s *detachedClaim) Output() (result []byte, followUps []FollowUp) {

@@ -79,7 +79,7 @@ func TestK13_InvalidArgumentsFailLocally(t *testing.T) {
 			"metadata":                 errorOf(c.Enqueue(ctx, "q", NewMessage{Metadata: entries})),
 			"delay_ms":                 errorOf(c.Enqueue(ctx, "q", NewMessage{Delay: -1})),
 			"requests[1].ordering_key": errorOf(c.EnqueueBatch(ctx, "q", []NewMessage{{}, {OrderingKey: latin1}})),
-			"requests[0].payload":      errorOf(NewQueue[any, any](c, "q").EnqueueBatch(ctx, []Item[any]{{Data: make(chan int)}})),
+			"requests[0].payload":      errorOf(NewQueue[any](c, "q").EnqueueBatch(ctx, []Item[any]{{Data: make(chan int)}})),
 			"result":                   rawQueue(c).SetResult(h, 17),
 			"attributes":               rawQueue(c).FollowUp(h, "", WithAttributes(entries)),
 			"message_id":               errorOf(c.Wait(ctx, "q", Target{MessageID: latin1})),

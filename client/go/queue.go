@@ -10,9 +10,9 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Queue is a queue whose messages have payloads of type T and results of type R. If the handler has
-// no result, use any for R and return nil. A Queue is safe for concurrent use.
-type Queue[T, R any] struct {
+// Queue is a queue whose messages have payloads of type T. If its handler returns a result, use a
+// [ResultQueue]. A Queue is safe for concurrent use.
+type Queue[T any] struct {
 	client   *Client
 	name     string
 	codec    Codec
@@ -22,25 +22,25 @@ type Queue[T, R any] struct {
 
 // NewQueue returns a typed queue that uses [JSONCodec]. It does not contact the server. By default,
 // the server creates the queue on the first enqueue.
-func NewQueue[T, R any](c *Client, name string) *Queue[T, R] {
-	return &Queue[T, R]{client: c, name: name, codec: JSONCodec{}}
+func NewQueue[T any](c *Client, name string) *Queue[T] {
+	return &Queue[T]{client: c, name: name, codec: JSONCodec{}}
 }
 
-// WithCodec returns a copy of q that encodes payloads and results with codec, which must not be nil.
-func (q *Queue[T, R]) WithCodec(codec Codec) *Queue[T, R] {
+// WithCodec returns a copy of q that encodes payloads with codec, which must not be nil.
+func (q *Queue[T]) WithCodec(codec Codec) *Queue[T] {
 	c := *q
 	c.codec = codec
 	return &c
 }
 
 // Name returns the queue's name.
-func (q *Queue[T, R]) Name() string { return q.name }
+func (q *Queue[T]) Name() string { return q.name }
 
 // Codec returns the queue's codec.
-func (q *Queue[T, R]) Codec() Codec { return q.codec }
+func (q *Queue[T]) Codec() Codec { return q.codec }
 
 // Enqueue encodes data and adds it to the queue. See [Client.Enqueue] for retries and errors.
-func (q *Queue[T, R]) Enqueue(ctx context.Context, data T, opts ...EnqueueOption) (Enqueued, error) {
+func (q *Queue[T]) Enqueue(ctx context.Context, data T, opts ...EnqueueOption) (Enqueued, error) {
 	m, err := q.Encode(data, opts...)
 	if err != nil {
 		return Enqueued{}, err
@@ -57,7 +57,7 @@ type Item[T any] struct {
 
 // EnqueueBatch atomically adds up to 1000 messages and returns one [Enqueued] per item, in input
 // order. See [Client.EnqueueBatch] for retries.
-func (q *Queue[T, R]) EnqueueBatch(ctx context.Context, items []Item[T]) ([]Enqueued, error) {
+func (q *Queue[T]) EnqueueBatch(ctx context.Context, items []Item[T]) ([]Enqueued, error) {
 	ms := make([]NewMessage, len(items))
 	for i, item := range items {
 		var v *violation
@@ -71,7 +71,7 @@ func (q *Queue[T, R]) EnqueueBatch(ctx context.Context, items []Item[T]) ([]Enqu
 
 // Encode returns the message that Enqueue would send. If the codec fails, the error matches
 // ErrInvalidArgument.
-func (q *Queue[T, R]) Encode(data T, opts ...EnqueueOption) (NewMessage, error) {
+func (q *Queue[T]) Encode(data T, opts ...EnqueueOption) (NewMessage, error) {
 	m, v := q.encode(data, opts)
 	if v != nil {
 		return m, v.err("enqueue")
@@ -79,7 +79,7 @@ func (q *Queue[T, R]) Encode(data T, opts ...EnqueueOption) (NewMessage, error) 
 	return m, nil
 }
 
-func (q *Queue[T, R]) encode(data T, opts []EnqueueOption) (NewMessage, *violation) {
+func (q *Queue[T]) encode(data T, opts []EnqueueOption) (NewMessage, *violation) {
 	payload, err := q.codec.Marshal(data)
 	if err != nil {
 		return NewMessage{}, invalid("payload", "cannot be encoded: %v", err)
@@ -100,50 +100,27 @@ func (q *Queue[T, R]) encode(data T, opts []EnqueueOption) (NewMessage, *violati
 	return m, nil
 }
 
-// Call enqueues data and waits for the result, like Enqueue followed by Wait. If ctx ends during the
-// wait, the message stays in the queue.
-func (q *Queue[T, R]) Call(ctx context.Context, data T, opts ...EnqueueOption) (result R, err error) {
-	sent, err := q.Enqueue(ctx, data, opts...)
-	if err != nil {
-		return result, err
-	}
-	return q.Wait(ctx, sent.Target())
+// Wait blocks until a message is completed. If it is dead-lettered or cancelled instead, Wait returns
+// a [*NotCompletedError]. See [Client.Wait] for other errors.
+func (q *Queue[T]) Wait(ctx context.Context, target Target) error {
+	_, err := q.wait(ctx, target)
+	return err
 }
 
-// Wait blocks until a message is completed, dead-lettered or cancelled. For a completed message, it
-// returns the result, or the zero R if the handler stored none. For a dead-lettered or cancelled
-// message, it returns a [*NotCompletedError]. If the worker could not store the result, the error
-// matches [ErrResultDropped]. See [Client.Wait] for other errors.
-func (q *Queue[T, R]) Wait(ctx context.Context, target Target) (result R, err error) {
+func (q *Queue[T]) wait(ctx context.Context, target Target) (Finished, error) {
 	done, err := q.client.Wait(ctx, q.name, target)
-	switch {
-	case err != nil:
-		return result, err
-	case done.State != StateCompleted:
-		return result, &NotCompletedError{done}
-	case done.ReasonCode == ReasonCodeResultDropped:
-		return result, fmt.Errorf("%w: message %s: %s", ErrResultDropped, done.MessageID, done.LastError)
+	if err == nil && done.State != StateCompleted {
+		err = &NotCompletedError{done}
 	}
-	return q.decodeResult("wait", &done)
-}
-
-func (q *Queue[T, R]) decodeResult(op string, done *Finished) (result R, err error) {
-	if len(done.Result) > 0 {
-		if err := q.codec.Unmarshal(done.Result, &result); err != nil {
-			return result, fmt.Errorf("queuebox: %s: decode the result of message %s: %w", op, done.MessageID, err)
-		}
-	}
-	return result, nil
+	return done, err
 }
 
 // MessageState is the result of [Queue.State].
-type MessageState[R any] struct {
+type MessageState struct {
 	MessageID string
 	State     State
 	// Finished reports that the message is completed, dead or cancelled.
 	Finished bool
-	// Result is the result of a completed message.
-	Result R
 	// DeadReason, ReasonCode and LastError are as in [Finished]. An unfinished message has the error
 	// of its latest failed attempt.
 	DeadReason, ReasonCode, LastError string
@@ -162,22 +139,25 @@ type MessageState[R any] struct {
 
 // State returns a message's current state without waiting. The error matches ErrMessageNotFound if
 // the message does not exist.
-func (q *Queue[T, R]) State(ctx context.Context, target Target) (MessageState[R], error) {
+func (q *Queue[T]) State(ctx context.Context, target Target) (MessageState, error) {
+	state, _, err := q.state(ctx, target)
+	return state, err
+}
+
+func (q *Queue[T]) state(ctx context.Context, target Target) (_ MessageState, result []byte, _ error) {
 	if v := checkTarget(q.name, target); v != nil {
-		return MessageState[R]{}, v.err("state")
+		return MessageState{}, nil, v.err("state")
 	}
 	resp, err := produce(ctx, q.client, "state", retryAlways, q.client.producer.WaitMessage,
 		&queueboxv1.WaitMessageRequest{Queue: q.name, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey})
 	if err != nil {
-		return MessageState[R]{}, err
+		return MessageState{}, nil, err
 	}
 	f := finishedOf(resp)
-	result, err := q.decodeResult("state", &f)
-	return MessageState[R]{
+	return MessageState{
 		MessageID:  f.MessageID,
 		State:      f.State,
 		Finished:   resp.GetFinished(),
-		Result:     result,
 		DeadReason: f.DeadReason,
 		ReasonCode: f.ReasonCode,
 		LastError:  f.LastError,
@@ -188,15 +168,15 @@ func (q *Queue[T, R]) State(ctx context.Context, target Target) (MessageState[R]
 		FinishTime: timeOf(resp.GetFinishTime()),
 		Progress:   resp.GetProgress(),
 		ReplacedBy: f.ReplacedBy,
-	}, err
+	}, f.Result, nil
 }
 
 // Cancel cancels a message and returns its resulting state. See [Client.Cancel].
-func (q *Queue[T, R]) Cancel(ctx context.Context, target Target) (State, error) {
+func (q *Queue[T]) Cancel(ctx context.Context, target Target) (State, error) {
 	return q.client.Cancel(ctx, q.name, target)
 }
 
-// NotCompletedError is returned by [Queue.Wait] and [Queue.Call] if the message was dead-lettered
+// NotCompletedError is returned by [Queue.Wait] and [ResultQueue.Call] if the message was dead-lettered
 // or cancelled.
 type NotCompletedError struct{ Finished }
 

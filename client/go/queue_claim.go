@@ -11,14 +11,14 @@ import (
 const maxSkipped = 100
 
 // Claim leases up to o.Max messages and returns them decoded. The caller must settle the Handle of
-// each job. To store a result, call [Queue.SetResult] before [Handle.Complete]. See [Client.Claim]
+// each job. To store a result, call [ResultQueue.SetResult] before [Handle.Complete]. See [Client.Claim]
 // for waiting, renewal and errors.
 //
 // Claim returns the messages that a handler of q would receive, and treats the others as a [Worker]
 // does: it dead-letters a payload that cannot be decoded, and returns the message of another task
 // to the queue. To consume several tasks of one queue, use a Worker. After 100 such messages,
 // Claim returns nothing if o.Wait has passed.
-func (q *Queue[T, R]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error) {
+func (q *Queue[T]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error) {
 	if o.Queue != "" && o.Queue != q.name {
 		return nil, invalid("queue", "is %q, but the call is on queue %q; leave it empty", o.Queue, q.name).err("claim")
 	}
@@ -53,7 +53,7 @@ func (q *Queue[T, R]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], err
 }
 
 // accept returns the job of h. If q cannot handle the message, accept settles it and returns nil.
-func (q *Queue[T, R]) accept(ctx context.Context, h *Handle) *Job[T] {
+func (q *Queue[T]) accept(ctx context.Context, h *Handle) *Job[T] {
 	task := h.message.Task()
 	matches := task == q.task || task != "" && q.task == AnyTask
 	if !matches {

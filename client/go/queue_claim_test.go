@@ -16,7 +16,7 @@ func TestATypedClaimReturnsOnlyWhatItsHandlerWouldReceive(t *testing.T) {
 		f.put(3)
 		f.ready[1].Message.Attributes = map[string]string{taskAttribute: "other"}
 		f.ready[2].Message.Payload = []byte("17")
-		q := NewQueue[int, int](c, "q").WithSettings(QueueSettings{MaxBackoff: time.Hour})
+		q := NewResultQueue[int, int](c, "q").WithSettings(QueueSettings{MaxBackoff: time.Hour})
 		jobs, err := q.Claim(t.Context(), ClaimOptions{})
 		require.NoError(t, err)
 		require.Len(t, jobs, 1)
@@ -47,7 +47,7 @@ func TestATypedClaimReturnsOnlyWhatItsHandlerWouldReceive(t *testing.T) {
 func TestATypedClaimDoesNotWorkThroughABacklogOfOtherTasks(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(300)
-		jobs, err := NewTask[string, any](rawQueue(c), "other").Claim(t.Context(), ClaimOptions{})
+		jobs, err := NewResultTask[string, any](rawQueue(c).Queue, "other").Claim(t.Context(), ClaimOptions{})
 		require.NoError(t, err)
 		require.Empty(t, jobs)
 		require.Len(t, f.seen("release"), 100)
@@ -62,7 +62,7 @@ func TestATypedClaimRetriesAMessageWhoseDecodingPanics(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		f.ready[0].Message.Payload = []byte("{}")
-		jobs, err := NewQueue[panickingPayload, any](c, "q").Claim(t.Context(), ClaimOptions{})
+		jobs, err := NewResultQueue[panickingPayload, any](c, "q").Claim(t.Context(), ClaimOptions{})
 		require.NoError(t, err)
 		require.Empty(t, jobs)
 		require.Contains(t, f.seen("retry")[0].req.(*queueboxv1.RetryRequest).GetError(), "no total")

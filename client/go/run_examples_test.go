@@ -28,9 +28,9 @@ func TestExamplesWithServer(t *testing.T) {
 	client, err = queuebox.Dial("")
 	require.NoError(t, err)
 	defer func() { _ = client.Close() }()
-	greetings = queuebox.NewQueue[string, string](client, "greetings")
+	greetings = queuebox.NewResultQueue[string, string](client, "greetings")
 
-	mail := queuebox.NewQueue[string, string](client, "mail").WithCodec(queuebox.RawCodec{})
+	mail := queuebox.NewResultQueue[string, string](client, "mail").WithCodec(queuebox.RawCodec{})
 	sent, err := mail.EnqueueBatch(ctx, make([]queuebox.Item[string], 2))
 	require.NoError(t, err)
 	handles, err := client.Claim(ctx, queuebox.ClaimOptions{Queue: "mail", Wait: queuebox.WaitForever})
@@ -56,7 +56,7 @@ func TestExamplesWithServer(t *testing.T) {
 	serve := func(example, stop func()) {
 		var running sync.WaitGroup
 		running.Go(example)
-		ExampleQueue_Call()
+		ExampleResultQueue_Call()
 		ExampleQueue_Wait()
 		stop()
 		running.Wait()

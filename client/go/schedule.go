@@ -86,7 +86,7 @@ func scheduleOf(r *queueboxv1.Schedule) Schedule {
 // PutSchedule stores a schedule that enqueues data, at most 64 KiB, at each tick. It replaces the
 // definition of a schedule with the same name, so an application can call it at every start. A
 // paused schedule stays paused. Like the other schedule methods, it retries as [Client.Enqueue] does.
-func (q *Queue[T, R]) PutSchedule(ctx context.Context, s Schedule, data T) (Schedule, error) {
+func (q *Queue[T]) PutSchedule(ctx context.Context, s Schedule, data T) (Schedule, error) {
 	m, v := q.encode(data, []EnqueueOption{WithAttributes(s.Attributes)})
 	if v = cmp.Or(v, checkName("name", s.Name), checkName("group_key", s.GroupKey), checkMap("attributes", m.Attributes)); v != nil {
 		v.field = "schedule." + v.field
@@ -101,14 +101,14 @@ func (q *Queue[T, R]) PutSchedule(ctx context.Context, s Schedule, data T) (Sche
 }
 
 // GetSchedule returns a schedule. If there is none, the error matches ErrScheduleNotFound.
-func (q *Queue[T, R]) GetSchedule(ctx context.Context, name string) (Schedule, error) {
+func (q *Queue[T]) GetSchedule(ctx context.Context, name string) (Schedule, error) {
 	resp, err := produce(ctx, q.client, "get schedule", retryAlways, q.client.admin.GetSchedule,
 		&queueboxv1.GetScheduleRequest{Queue: q.name, Name: name})
 	return scheduleOf(resp.GetSchedule()), err
 }
 
 // ListSchedules returns all schedules of the queue, including those of its tasks.
-func (q *Queue[T, R]) ListSchedules(ctx context.Context) ([]Schedule, error) {
+func (q *Queue[T]) ListSchedules(ctx context.Context) ([]Schedule, error) {
 	if v := checkQueue(q.name); v != nil { // an empty name would select every queue
 		return nil, v.err("list schedules")
 	}
@@ -130,7 +130,7 @@ func (q *Queue[T, R]) ListSchedules(ctx context.Context) ([]Schedule, error) {
 
 // DeleteSchedule deletes a schedule, but not the messages that it has enqueued. If there is none,
 // the error matches ErrScheduleNotFound.
-func (q *Queue[T, R]) DeleteSchedule(ctx context.Context, name string) error {
+func (q *Queue[T]) DeleteSchedule(ctx context.Context, name string) error {
 	_, err := produce(ctx, q.client, "delete schedule", retryAlways, q.client.admin.DeleteSchedule,
 		&queueboxv1.DeleteScheduleRequest{Queue: q.name, Name: name})
 	if e, ok := compat.AsType[*Error](err); ok && e.MaybeApplied && errors.Is(e, ErrScheduleNotFound) {
@@ -140,21 +140,21 @@ func (q *Queue[T, R]) DeleteSchedule(ctx context.Context, name string) error {
 }
 
 // PauseSchedule stops a schedule from enqueueing messages.
-func (q *Queue[T, R]) PauseSchedule(ctx context.Context, name string) (Schedule, error) {
+func (q *Queue[T]) PauseSchedule(ctx context.Context, name string) (Schedule, error) {
 	resp, err := produce(ctx, q.client, "pause schedule", retryAlways, q.client.admin.PauseSchedule,
 		&queueboxv1.PauseScheduleRequest{Queue: q.name, Name: name})
 	return scheduleOf(resp.GetSchedule()), err
 }
 
 // ResumeSchedule continues a paused schedule. The ticks during the pause are not enqueued.
-func (q *Queue[T, R]) ResumeSchedule(ctx context.Context, name string) (Schedule, error) {
+func (q *Queue[T]) ResumeSchedule(ctx context.Context, name string) (Schedule, error) {
 	resp, err := produce(ctx, q.client, "resume schedule", retryAlways, q.client.admin.ResumeSchedule,
 		&queueboxv1.ResumeScheduleRequest{Queue: q.name, Name: name})
 	return scheduleOf(resp.GetSchedule()), err
 }
 
 // RunSchedule enqueues a schedule's message now, even if the schedule is paused.
-func (q *Queue[T, R]) RunSchedule(ctx context.Context, name string) (Enqueued, error) {
+func (q *Queue[T]) RunSchedule(ctx context.Context, name string) (Enqueued, error) {
 	resp, err := produce(ctx, q.client, "run schedule", retryAlways, q.client.admin.RunSchedule,
 		&queueboxv1.RunScheduleRequest{Queue: q.name, Name: name, IdempotencyKey: newKey("auto")})
 	return Enqueued{MessageID: resp.GetMessageId()}, err
@@ -162,7 +162,7 @@ func (q *Queue[T, R]) RunSchedule(ctx context.Context, name string) (Enqueued, e
 
 // PreviewSchedule returns the next count ticks of s, up to 100; zero means 5. If s has neither Cron
 // nor Every, its Name identifies an existing schedule. PreviewSchedule changes nothing.
-func (q *Queue[T, R]) PreviewSchedule(ctx context.Context, s Schedule, count int32) ([]time.Time, error) {
+func (q *Queue[T]) PreviewSchedule(ctx context.Context, s Schedule, count int32) ([]time.Time, error) {
 	resp, err := produce(ctx, q.client, "preview schedule", retryAlways, q.client.admin.PreviewSchedule,
 		&queueboxv1.PreviewScheduleRequest{Schedule: s.request(q.name), Count: count})
 	if err != nil {

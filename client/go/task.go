@@ -14,15 +14,15 @@ const taskAttribute = "queuebox-task"
 // A message cannot be enqueued with this name.
 const AnyTask = "*"
 
-// NewTask returns a named kind of message on q, with its own payload and result types. It is used
+// NewTask returns a named kind of message on q, with its own payload type. It is used
 // like a queue. The handlers of a queue's tasks share one concurrency limit. A handler on q itself
 // receives only the messages without a task.
 //
 // If a worker has no handler for a message, it returns the message with an error that says so, and
 // a worker with newer code can take it. For the first hour this uses no attempt. After that, the
 // message is retried like any that failed.
-func NewTask[T, R, QT, QR any](q *Queue[QT, QR], name string) *Queue[T, R] {
-	return &Queue[T, R]{client: q.client, name: q.name, codec: q.codec, task: name, settings: q.settings}
+func NewTask[T, Q any](q *Queue[Q], name string) *Queue[T] {
+	return &Queue[T]{client: q.client, name: q.name, codec: q.codec, task: name, settings: q.settings}
 }
 
 // Task returns the name of the message's task, or "" if it has none. See [NewTask].

@@ -20,7 +20,7 @@ func TestK15AnUnknownTaskIsReleased(t *testing.T) {
 		f.ready[1].Message.Attributes = map[string]string{taskAttribute: "newer"}
 		w := NewWorker(c, WorkerConfig{})
 		var during WorkerStatus
-		NewTask[string, any](rawQueue(c), "known").Handle(w, func(context.Context, *Job[string]) (any, error) {
+		NewResultTask[string, any](rawQueue(c).Queue, "known").Handle(w, func(context.Context, *Job[string]) (any, error) {
 			during = w.Status()
 			return nil, nil
 		})
@@ -49,7 +49,7 @@ func TestK15EachMessageGoesToTheHandlerOfItsTask(t *testing.T) {
 			w := NewWorker(c, WorkerConfig{})
 			got := map[string]string{}
 			for _, task := range test.tasks {
-				NewTask[string, any](rawQueue(c), task).Handle(w, func(_ context.Context, job *Job[string]) (any, error) {
+				NewResultTask[string, any](rawQueue(c).Queue, task).Handle(w, func(_ context.Context, job *Job[string]) (any, error) {
 					got[job.ID] = task
 					return nil, nil
 				})
@@ -62,7 +62,7 @@ func TestK15EachMessageGoesToTheHandlerOfItsTask(t *testing.T) {
 }
 
 func TestTheWildcardTaskCannotBeEnqueued(t *testing.T) {
-	_, err := NewTask[string, any](rawQueue(nil), "*").Encode("")
+	_, err := NewResultTask[string, any](rawQueue(nil).Queue, "*").Encode("")
 	require.ErrorIs(t, err, ErrInvalidArgument)
 }
 
@@ -73,7 +73,7 @@ func TestEachTaskKeepsItsTimeout(t *testing.T) {
 		got := map[string]time.Duration{}
 		register := func(i int, task string, opts ...HandlerOption) {
 			f.ready[i].Message.Attributes = map[string]string{taskAttribute: task}
-			NewTask[string, any](rawQueue(c), task).Handle(w, func(ctx context.Context, _ *Job[string]) (any, error) {
+			NewResultTask[string, any](rawQueue(c).Queue, task).Handle(w, func(ctx context.Context, _ *Job[string]) (any, error) {
 				began := time.Now()
 				<-ctx.Done()
 				got[task] = time.Since(began)
@@ -92,7 +92,7 @@ func TestTasksCannotDisagreeAboutTheirQueue(t *testing.T) {
 	withFake(t, func(t *testing.T, _ *fake, c *Client) {
 		handler := func(context.Context, *Job[string]) (any, error) { return nil, nil }
 		q := rawQueue(c).WithSettings(QueueSettings{MaxBackoff: time.Hour})
-		task := NewTask[string, any](q, "task")
+		task := NewResultTask[string, any](q.Queue, "task")
 		for field, register := range map[string]func(*Worker){
 			"concurrency": func(w *Worker) { task.Handle(w, handler, WithConcurrency(3)) },
 			"lease_ms":    func(w *Worker) { task.Handle(w, handler, WithLease(time.Hour)) },

@@ -567,7 +567,7 @@ func TestK7_PermanentErrorStopsEveryQueue(t *testing.T) {
 		}
 		w := NewWorker(c, WorkerConfig{})
 		rawQueue(c).Handle(w, handler, WithConcurrency(3))
-		NewQueue[string, any](c, "denied").Handle(w, handler)
+		NewResultQueue[string, any](c, "denied").Handle(w, handler)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		require.ErrorIs(t, w.Run(ctx), ErrPermissionDenied)

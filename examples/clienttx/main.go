@@ -42,7 +42,7 @@ type Order struct {
 
 type shop struct {
 	db     *pgxpool.Pool
-	orders *queuebox.Queue[Order, any]
+	orders *queuebox.Queue[Order]
 	out    io.Writer
 }
 
@@ -71,7 +71,7 @@ func (s *shop) placeOrder(ctx context.Context, item string) error {
 
 // ship commits a shipment and the completion of its message. If the worker has lost its claim, it
 // commits neither, and another attempt ships the order.
-func (s *shop) ship(ctx context.Context, job *queuebox.Job[Order]) (any, error) {
+func (s *shop) ship(ctx context.Context, job *queuebox.Job[Order]) error {
 	_, err := pgxtx.Complete(ctx, s.db, job.Handle, func(ctx context.Context, tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, "INSERT INTO shipments (order_id) VALUES ($1)", job.Data.ID)
 		return err
@@ -79,7 +79,7 @@ func (s *shop) ship(ctx context.Context, job *queuebox.Job[Order]) (any, error) 
 	if err == nil {
 		_, _ = fmt.Fprintf(s.out, "shipped order %d: %s\n", job.Data.ID, job.Data.Item)
 	}
-	return nil, err
+	return err
 }
 
 func main() {
@@ -111,7 +111,7 @@ func run(ctx context.Context, out io.Writer, database, server string, args ...st
 	}
 	defer func() { _ = client.Close() }()
 
-	s := &shop{db: db, orders: queuebox.NewQueue[Order, any](client, "orders"), out: out}
+	s := &shop{db: db, orders: queuebox.NewQueue[Order](client, "orders"), out: out}
 	if order {
 		return s.placeOrder(ctx, args[1])
 	}

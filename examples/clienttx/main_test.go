@@ -36,7 +36,7 @@ func TestOrdersPlacedWithoutAServerShipOnce(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = client.Close() }()
 	for _, reference := range references {
-		_, err := queuebox.NewQueue[Order, any](client, "orders").Wait(ctx, queuebox.Target{IdempotencyKey: reference})
+		err := queuebox.NewQueue[Order](client, "orders").Wait(ctx, queuebox.Target{IdempotencyKey: reference})
 		require.NoError(t, err)
 	}
 	cancel()

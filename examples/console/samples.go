@@ -15,7 +15,7 @@ type (
 	attributes = map[string]string
 	item       = queuebox.Item[object]
 	job        = queuebox.Job[object]
-	handler    = queuebox.JobHandler[object, object]
+	handler    = queuebox.ResultHandler[object, object]
 )
 
 // sample describes one of the demo's queues, with its producer and its workers.

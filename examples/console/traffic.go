@@ -54,7 +54,7 @@ func runTraffic(ctx context.Context, address string, ready func()) error {
 				worker := queuebox.NewWorker(client, queuebox.WorkerConfig{
 					WorkerID: id, Concurrency: 4, HandlerTimeout: queuebox.NoTimeout, StopTimeout: 100 * time.Millisecond,
 				})
-				queuebox.NewQueue[object, object](client, cmp.Or(s.workerQueue, s.settings.GetQueue())).Handle(worker, s.handle)
+				queuebox.NewResultQueue[object, object](client, cmp.Or(s.workerQueue, s.settings.GetQueue())).Handle(worker, s.handle)
 				// Ignore ErrStopped. It means only that a handler was still running at shutdown.
 				if err := worker.Run(ctx); !errors.Is(err, queuebox.ErrStopped) {
 					return err
@@ -109,7 +109,7 @@ func (s *sample) enqueue(ctx context.Context, client *queuebox.Client, count int
 		s.sent++
 		items[i] = s.message(s.sent)
 	}
-	_, err := queuebox.NewQueue[object, object](client, s.settings.GetQueue()).EnqueueBatch(ctx, items)
+	_, err := queuebox.NewResultQueue[object, object](client, s.settings.GetQueue()).EnqueueBatch(ctx, items)
 	return err
 }
 

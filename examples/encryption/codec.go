@@ -2,7 +2,7 @@
 // neither the server nor its database can read them. Copy it into your application:
 //
 //	codec, err := encryption.NewCodec("2026-06", map[string][]byte{"2026-06": newKey, "2026-01": oldKey})
-//	orders := queuebox.NewQueue[Order, Receipt](client, "orders").WithCodec(codec)
+//	orders := queuebox.NewResultQueue[Order, Receipt](client, "orders").WithCodec(codec)
 //
 // To rotate, give the new key to all clients, and then make it the current one. Keep the old key
 // until its messages are gone, because a worker dead-letters a message that it cannot decrypt.

@@ -40,7 +40,7 @@ func TestWorkerDecryptsAndTheDatabaseHoldsNoPlaintext(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, client.Close()) })
 
-	queue := queuebox.NewQueue[string, string](client, "cards")
+	queue := queuebox.NewResultQueue[string, string](client, "cards")
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
 	queue.WithCodec(newCodec(t, "old", "new")).Handle(worker, func(_ context.Context, job *queuebox.Job[string]) (string, error) {
 		return strings.ToUpper(job.Data), nil
@@ -52,7 +52,7 @@ func TestWorkerDecryptsAndTheDatabaseHoldsNoPlaintext(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "SECRET-CARD-NUMBER", result)
 	}
-	_, err = queuebox.NewQueue[string, string](client, "plain").Enqueue(ctx, "unencrypted-control")
+	_, err = queuebox.NewResultQueue[string, string](client, "plain").Enqueue(ctx, "unencrypted-control")
 	require.NoError(t, err)
 
 	files, err := filepath.Glob(filepath.Join(dir, "q.db*"))

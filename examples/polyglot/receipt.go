@@ -28,7 +28,7 @@ func main() {
 		log.Fatal(err)
 	}
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
-	queuebox.NewQueue[payment, string](client, "receipts").Handle(worker, writeReceipt)
+	queuebox.NewResultQueue[payment, string](client, "receipts").Handle(worker, writeReceipt)
 
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // A second signal exits immediately.

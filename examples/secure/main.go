@@ -33,14 +33,14 @@ func run(server, caFile, tokenFile string) error {
 	}
 	defer func() { _ = client.Close() }()
 
-	mail := queuebox.NewQueue[string, any](client, "mail.welcome").WithCodec(queuebox.RawCodec{})
+	mail := queuebox.NewQueue[string](client, "mail.welcome").WithCodec(queuebox.RawCodec{})
 	if _, err := mail.Enqueue(ctx, "hello"); err != nil {
 		return err
 	}
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
-	mail.Handle(worker, func(_ context.Context, job *queuebox.Job[string]) (any, error) {
+	mail.Handle(worker, func(_ context.Context, job *queuebox.Job[string]) error {
 		fmt.Println("received", job.Data)
-		return nil, nil
+		return nil
 	})
 	return worker.Run(ctx)
 }

@@ -14,13 +14,13 @@ import (
 
 const pages, fatalPage = 10, 6
 
-func scans(c *queuebox.Client) *queuebox.Queue[int, int] {
-	return queuebox.NewQueue[int, int](c, "scans")
+func scans(c *queuebox.Client) *queuebox.ResultQueue[int, int] {
+	return queuebox.NewResultQueue[int, int](c, "scans")
 }
 
 // importPages returns a handler that saves a checkpoint after each page. Its result is the page at
 // which the attempt began.
-func importPages(importPage func(ctx context.Context, page int)) queuebox.JobHandler[int, int] {
+func importPages(importPage func(ctx context.Context, page int)) queuebox.ResultHandler[int, int] {
 	return func(ctx context.Context, job *queuebox.Job[int]) (int, error) {
 		first := 1
 		if _, err := job.LoadCheckpoint(&first); err != nil {

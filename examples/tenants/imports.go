@@ -20,14 +20,14 @@ type importRow struct {
 
 // importer enqueues and processes imports.
 type importer struct {
-	rows    *queuebox.Queue[importRow, struct{}]
-	publish *queuebox.Queue[string, int64]
+	rows    *queuebox.Queue[importRow]
+	publish *queuebox.ResultQueue[string, int64]
 }
 
 func newImporter(ctx context.Context, client *queuebox.Client) (importer, error) {
-	rows := queuebox.NewQueue[importRow, struct{}](client, "imports")
+	rows := queuebox.NewQueue[importRow](client, "imports")
 	_, err := rows.Declare(ctx, queuebox.QueueSettings{MaxInFlightPerGroup: new(int32(2))})
-	return importer{rows: rows, publish: queuebox.NewTask[string, int64](rows, "publish")}, err
+	return importer{rows: rows, publish: queuebox.NewResultTask[string, int64](rows, "publish")}, err
 }
 
 // start enqueues the rows of a file, and a callback that publishes them if all succeed.
@@ -42,16 +42,16 @@ func (im importer) start(ctx context.Context, tenant, file string) (queuebox.Sta
 // handle registers the handlers. The fifth row of the file slow reports to stalled, and then runs
 // until it is cancelled.
 func (im importer) handle(w *queuebox.Worker, slow string, stalled chan<- struct{}) {
-	im.rows.Handle(w, func(ctx context.Context, job *queuebox.Job[importRow]) (struct{}, error) {
+	im.rows.Handle(w, func(ctx context.Context, job *queuebox.Job[importRow]) error {
 		if job.Data != (importRow{File: slow, Number: 5}) {
-			return struct{}{}, nil
+			return nil
 		}
 		select {
 		case stalled <- struct{}{}:
 		case <-ctx.Done():
 		}
 		<-ctx.Done()
-		return struct{}{}, ctx.Err()
+		return ctx.Err()
 	})
 	im.publish.Handle(w, func(_ context.Context, job *queuebox.Job[string]) (int64, error) {
 		return job.BatchOutcome.Completed, nil

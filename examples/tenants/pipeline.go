@@ -14,10 +14,10 @@ import (
 
 func (d demo) pipeline(ctx context.Context) error {
 	fmt.Fprintln(d.out, "\n3. Pipeline: an upload fans out to the queues encodings and thumbnails, and joins in releases.")
-	uploads := queuebox.NewQueue[string, struct{}](d.client, "uploads")
-	encodings := queuebox.NewQueue[string, struct{}](d.client, "encodings")
-	thumbnails := queuebox.NewQueue[string, struct{}](d.client, "thumbnails")
-	releases := queuebox.NewQueue[string, string](d.client, "releases")
+	uploads := queuebox.NewQueue[string](d.client, "uploads")
+	encodings := queuebox.NewQueue[string](d.client, "encodings")
+	thumbnails := queuebox.NewQueue[string](d.client, "thumbnails")
+	releases := queuebox.NewResultQueue[string, string](d.client, "releases")
 
 	const video = "launch.mov"
 	batch, err := releases.StartBatch(ctx, []queuebox.Member{uploads.Member(video)}, video, queuebox.WithRequireSuccess())
@@ -26,8 +26,8 @@ func (d demo) pipeline(ctx context.Context) error {
 	}
 
 	w := d.newWorker(2)
-	uploads.Handle(w, func(_ context.Context, job *queuebox.Job[string]) (struct{}, error) {
-		return struct{}{}, errors.Join(
+	uploads.Handle(w, func(_ context.Context, job *queuebox.Job[string]) error {
+		return errors.Join(
 			encodings.FollowUp(job.Handle, job.Data+" 480p"),
 			encodings.FollowUp(job.Handle, job.Data+" 720p"),
 			encodings.FollowUp(job.Handle, job.Data+" 1080p"),
@@ -54,9 +54,9 @@ func (d demo) pipeline(ctx context.Context) error {
 }
 
 // counting returns a handler that counts its jobs instead of doing real work.
-func counting(jobs *atomic.Int64) queuebox.JobHandler[string, struct{}] {
-	return func(context.Context, *queuebox.Job[string]) (struct{}, error) {
+func counting(jobs *atomic.Int64) queuebox.JobHandler[string] {
+	return func(context.Context, *queuebox.Job[string]) error {
 		jobs.Add(1)
-		return struct{}{}, nil
+		return nil
 	}
 }

@@ -35,7 +35,7 @@ func eventsOf(tenant string, customers int) []queuebox.Item[event] {
 
 func (d demo) webhooks(ctx context.Context) error {
 	fmt.Fprintln(d.out, "\n2. Webhooks: acme enqueues events for 50 customers, and then globex for one.")
-	q := queuebox.NewQueue[event, struct{}](d.client, "webhooks")
+	q := queuebox.NewQueue[event](d.client, "webhooks")
 	if _, err := q.Declare(ctx, queuebox.QueueSettings{MaxInFlightPerGroup: new(int32(2))}); err != nil {
 		return err
 	}
@@ -45,12 +45,12 @@ func (d demo) webhooks(ctx context.Context) error {
 	}
 	endpoint := make(chan event, len(items))
 	w := d.newWorker(1)
-	q.Handle(w, func(_ context.Context, job *queuebox.Job[event]) (struct{}, error) {
+	q.Handle(w, func(_ context.Context, job *queuebox.Job[event]) error {
 		if job.Data.Customer == "acme/7" && job.Data.Number == 1 && job.Attempt == 1 {
-			return struct{}{}, queuebox.RetryAfter(errors.New("503 Service Unavailable"), 0)
+			return queuebox.RetryAfter(errors.New("503 Service Unavailable"), 0)
 		}
 		endpoint <- job.Data
-		return struct{}{}, nil
+		return nil
 	})
 	return during(ctx, w.Run, func(ctx context.Context) error { return d.receive(ctx, endpoint, len(items)) })
 }

@@ -18,8 +18,8 @@ func TestK11_TypedQueuesShareAWorker(t *testing.T) {
 	defer cancel()
 	client := servertest.NewClient(t)
 	type order struct{ Items []string }
-	orders := queuebox.NewQueue[order, int](client, "orders")
-	labels := queuebox.NewQueue[string, []byte](client, "labels").WithCodec(queuebox.RawCodec{})
+	orders := queuebox.NewResultQueue[order, int](client, "orders")
+	labels := queuebox.NewResultQueue[string, []byte](client, "labels").WithCodec(queuebox.RawCodec{})
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
 	orders.Handle(worker, func(_ context.Context, job *queuebox.Job[order]) (int, error) {
 		if len(job.Data.Items) == 0 {

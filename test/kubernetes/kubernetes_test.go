@@ -194,7 +194,7 @@ func TestA2ServiceAccountOnADefaultCluster(t *testing.T) {
 	defer func() { require.NoError(t, client.Close()) }()
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	mail := queuebox.NewQueue[string, any](client, "mail.welcome").WithCodec(queuebox.RawCodec{})
+	mail := queuebox.NewQueue[string](client, "mail.welcome").WithCodec(queuebox.RawCodec{})
 	_, err = mail.Enqueue(ctx, "hello")
 	require.ErrorIs(t, err, queuebox.ErrPermissionDenied)
 	out, code = cli(c.token(p.Metadata.Namespace, p.Spec.Account, projected.Audience), enqueue...)
@@ -205,10 +205,10 @@ func TestA2ServiceAccountOnADefaultCluster(t *testing.T) {
 	}, hangTimeout, 50*time.Millisecond)
 
 	worker, received := queuebox.NewWorker(client, queuebox.WorkerConfig{}), make(chan string, 2)
-	mail.Handle(worker, func(_ context.Context, job *queuebox.Job[string]) (any, error) {
+	mail.Handle(worker, func(_ context.Context, job *queuebox.Job[string]) error {
 		received <- job.Data
 		cancel()
-		return nil, nil
+		return nil
 	})
 	require.NoError(t, worker.Run(ctx))
 	require.NotEmpty(t, received)

@@ -56,7 +56,7 @@ type Work func(ctx context.Context) error
 // Complete runs work and completes the message in one transaction. work may be nil.
 //
 // During the transaction a document lock protects the claim, so work may outlast the lease. The
-// transaction also stores any result passed to [queuebox.Queue.SetResult], and enqueues any
+// transaction also stores any result passed to [queuebox.ResultQueue.SetResult], and enqueues any
 // messages added with [queuebox.Queue.FollowUp] as if by [Enqueue]. In a [queuebox.JobHandler],
 // pass job.Handle as h.
 //

@@ -19,14 +19,14 @@ var (
 
 // The invoice and the completion commit together. If the claim is lost, neither is written.
 func ExampleComplete() {
-	orders := queuebox.NewQueue[string, any](client, "orders")
+	orders := queuebox.NewQueue[string](client, "orders")
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
-	orders.Handle(worker, func(ctx context.Context, job *queuebox.Job[string]) (any, error) {
+	orders.Handle(worker, func(ctx context.Context, job *queuebox.Job[string]) error {
 		_, err := pgxtx.Complete(ctx, db, job.Handle, func(ctx context.Context, tx pgx.Tx) error {
 			_, err := tx.Exec(ctx, "INSERT INTO invoices (order_id) VALUES ($1)", job.Data)
 			return err
 		})
-		return nil, err
+		return err
 	})
 	if err := worker.Run(context.Background()); err != nil {
 		log.Fatal(err)
@@ -35,7 +35,7 @@ func ExampleComplete() {
 
 // The message is enqueued only if the order commits.
 func ExampleWrap() {
-	orders := queuebox.NewQueue[string, any](client, "orders")
+	orders := queuebox.NewQueue[string](client, "orders")
 	placeOrder := func(ctx context.Context, id string) error {
 		tx, err := db.BeginTx(ctx, pgx.TxOptions{})
 		if err != nil {

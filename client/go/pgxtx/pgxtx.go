@@ -68,7 +68,7 @@ func WithTracer(t queuebox.Tracer) Option { return func(s *options) { s.tracer =
 // h.Context being cancelled. Avoid long transactions anyway, because they delay vacuum.
 //
 // In a [queuebox.JobHandler], pass job.Handle as h. The transaction also stores any result passed
-// to [queuebox.Queue.SetResult], and enqueues any messages added with [queuebox.Queue.FollowUp] as
+// to [queuebox.ResultQueue.SetResult], and enqueues any messages added with [queuebox.Queue.FollowUp] as
 // if by [Enqueue]. Once the transaction has committed, the worker discards the result that the
 // handler returns.
 //

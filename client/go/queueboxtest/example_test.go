@@ -8,14 +8,14 @@ import (
 	"github.com/queuebox/queuebox/client/go/queueboxtest"
 )
 
-var greetings = queuebox.NewQueue[string, string](nil, "greetings")
+var greetings = queuebox.NewResultQueue[string, string](nil, "greetings")
 
 func greet(_ context.Context, job *queuebox.Job[string]) (string, error) {
 	return fmt.Sprintf("Hello, %s (attempt %d)", job.Data, job.Attempt), nil
 }
 
 func ExampleRun() {
-	report, err := queueboxtest.Run(context.Background(), greetings, greet, "Ada")
+	report, err := queueboxtest.RunResult(context.Background(), greetings, greet, "Ada")
 	if err != nil {
 		panic(err)
 	}
@@ -25,9 +25,9 @@ func ExampleRun() {
 
 func ExampleRunMessage() {
 	ctx := context.Background()
-	got, _ := queueboxtest.RunMessage(ctx, greetings, greet, queuebox.Message{Payload: []byte(`"Ada"`), Attempt: 3})
+	got, _ := queueboxtest.RunResultMessage(ctx, greetings, greet, queuebox.Message{Payload: []byte(`"Ada"`), Attempt: 3})
 	fmt.Println(got.Outcome, string(got.EncodedResult))
-	got, _ = queueboxtest.RunMessage(ctx, greetings, greet, queuebox.Message{Payload: []byte("{")})
+	got, _ = queueboxtest.RunResultMessage(ctx, greetings, greet, queuebox.Message{Payload: []byte("{")})
 	fmt.Println(got.Outcome, got.ReasonCode, got.Error)
 	// Output:
 	// COMPLETED "Hello, Ada (attempt 3)"
@@ -48,7 +48,7 @@ func ExampleRunMessage_checkpoint() {
 	}
 	m := queuebox.Message{Payload: []byte(`"Ada"`)}
 	for range 2 {
-		got, _ := queueboxtest.RunMessage(context.Background(), greetings, count, m)
+		got, _ := queueboxtest.RunResultMessage(context.Background(), greetings, count, m)
 		fmt.Println(got.Progress)
 		m.Checkpoint = got.Checkpoint
 	}
@@ -60,8 +60,8 @@ func ExampleRunMessage_checkpoint() {
 func ExampleRecorder() {
 	recorder := queueboxtest.NewRecorder()
 	defer recorder.Close()
-	mail := queuebox.NewQueue[string, any](recorder.Client, "mail")
-	audit := queuebox.NewQueue[int, any](recorder.Client, "audit")
+	mail := queuebox.NewQueue[string](recorder.Client, "mail")
+	audit := queuebox.NewQueue[int](recorder.Client, "audit")
 
 	_, _ = mail.Enqueue(context.Background(), "ada@example.com")
 	_, _ = audit.Enqueue(context.Background(), 17)

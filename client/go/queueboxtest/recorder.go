@@ -68,7 +68,7 @@ func (r *Recorder) Messages() []Message { return r.log.messages() }
 
 // Decode selects the messages whose destination is q and returns their payloads, decoded with the
 // codec of q.
-func Decode[T, R any](q *queuebox.Queue[T, R], messages []Message) ([]T, error) {
+func Decode[T any](q *queuebox.Queue[T], messages []Message) ([]T, error) {
 	var payloads []T
 	for i, m := range messages {
 		if m.Queue == q.Name() {

@@ -23,7 +23,7 @@ import (
 )
 
 // Report describes how the worker settled the message in a call to [Run] or [RunMessage].
-type Report[R any] struct {
+type Report struct {
 	// Outcome is one of:
 	//   - OutcomeCompleted, if the handler succeeded.
 	//   - OutcomeReleased, if the handler returned [queuebox.Snooze].
@@ -44,8 +44,6 @@ type Report[R any] struct {
 	Enqueued []Message
 	// ResultError is why the message was completed without its result, if it was.
 	ResultError string
-	// Result is the decoded result.
-	Result R
 	// Checkpoint and Progress are the latest values that the handler saved. To test a resumed
 	// attempt, pass Checkpoint to [RunMessage].
 	Checkpoint []byte
@@ -54,16 +52,15 @@ type Report[R any] struct {
 
 // Run calls handler once, as the first delivery attempt of a message that contains data. The queue
 // may have been created with a nil client. If the handler fails, Run describes the failure in the
-// report and returns a nil error. It returns an error only if the codec cannot encode data or
-// decode the result, or if an argument is invalid.
-func Run[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebox.JobHandler[T, R], data T,
+// report and returns a nil error. It returns an error only if the codec cannot encode data, or
+// if an argument is invalid.
+func Run[T any](ctx context.Context, q *queuebox.Queue[T], handler queuebox.JobHandler[T], data T,
 	middleware ...queuebox.Middleware,
-) (report Report[R], err error) {
-	encoded, err := q.Encode(data)
+) (report Report, err error) {
+	m, err := messageFor(q, data)
 	if err != nil {
 		return report, err
 	}
-	m := queuebox.Message{Payload: encoded.Payload, ContentType: encoded.ContentType, Attributes: encoded.Attributes}
 	return RunMessage(ctx, q, handler, m, middleware...)
 }
 
@@ -71,13 +68,57 @@ func Run[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebo
 // to "1" and 1.
 //
 // The handler receives ctx, so a test can cancel it with a cause such as queuebox.ErrCancelled.
-func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebox.JobHandler[T, R], m queuebox.Message,
+func RunMessage[T any](ctx context.Context, q *queuebox.Queue[T], handler queuebox.JobHandler[T], m queuebox.Message,
 	middleware ...queuebox.Middleware,
-) (Report[R], error) {
+) (Report, error) {
+	return run(ctx, q, m, middleware, func(plain *queuebox.Queue[T], w *queuebox.Worker) { plain.Handle(w, handler) })
+}
+
+// ResultReport is a [Report] with the decoded result.
+type ResultReport[R any] struct {
+	Report
+
+	Result R
+}
+
+// RunResult is like [Run] for a handler that returns a result. It also fails if the codec cannot
+// decode that result.
+func RunResult[T, R any](ctx context.Context, q *queuebox.ResultQueue[T, R], handler queuebox.ResultHandler[T, R], data T,
+	middleware ...queuebox.Middleware,
+) (report ResultReport[R], err error) {
+	m, err := messageFor(q.Queue, data)
+	if err != nil {
+		return report, err
+	}
+	return RunResultMessage(ctx, q, handler, m, middleware...)
+}
+
+// RunResultMessage is like [RunMessage] for a handler that returns a result.
+func RunResultMessage[T, R any](ctx context.Context, q *queuebox.ResultQueue[T, R], handler queuebox.ResultHandler[T, R],
+	m queuebox.Message, middleware ...queuebox.Middleware,
+) (report ResultReport[R], err error) {
+	report.Report, err = run(ctx, q.Queue, m, middleware, func(plain *queuebox.Queue[T], w *queuebox.Worker) {
+		(&queuebox.ResultQueue[T, R]{Queue: plain}).Handle(w, handler)
+	})
+	if err == nil && len(report.EncodedResult) > 0 {
+		err = q.Codec().Unmarshal(report.EncodedResult, &report.Result)
+	}
+	return report, err
+}
+
+func messageFor[T any](q *queuebox.Queue[T], data T) (queuebox.Message, error) {
+	encoded, err := q.Encode(data)
+	return queuebox.Message{Payload: encoded.Payload, ContentType: encoded.ContentType, Attributes: encoded.Attributes}, err
+}
+
+// run delivers m to the handler that register adds to a worker.
+func run[T any](ctx context.Context, q *queuebox.Queue[T], m queuebox.Message, middleware []queuebox.Middleware,
+	register func(*queuebox.Queue[T], *queuebox.Worker),
+) (Report, error) {
 	m.ID = cmp.Or(m.ID, "1")
 	m.Queue = q.Name()
 	m.Attempt = cmp.Or(m.Attempt, 1)
-	d := delivery[R]{checkpoint: m.Checkpoint}
+	d := delivery{checkpoint: m.Checkpoint}
 	client := newClient(d.respond)
 	defer func() { _ = client.Close() }()
 
@@ -95,16 +136,13 @@ func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler 
 	})
 	worker.Use(middleware...)
 	// A plain queue has no task to match and no settings to declare.
-	queuebox.NewQueue[T, R](client, q.Name()).WithCodec(q.Codec()).Handle(worker, handler)
+	register(queuebox.NewQueue[T](client, q.Name()).WithCodec(q.Codec()), worker)
 	err := worker.Run(running)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.settlement.Checkpoint = d.checkpoint
 	d.settlement.Progress = d.progress
 	d.settlement.Enqueued = enqueued.messages()
-	if err == nil && len(d.settlement.EncodedResult) > 0 {
-		err = q.Codec().Unmarshal(d.settlement.EncodedResult, &d.settlement.Result)
-	}
 	return d.settlement, err
 }
 
@@ -113,14 +151,14 @@ const lease = 10 * 365 * 24 * time.Hour
 
 // delivery stands in for the server. It delivers a message to the worker and records how the worker
 // settles it.
-type delivery[R any] struct {
+type delivery struct {
 	mu         sync.Mutex
-	settlement Report[R]
+	settlement Report
 	checkpoint []byte
 	progress   string
 }
 
-func (d *delivery[R]) respond(req any) proto.Message {
+func (d *delivery) respond(req any) proto.Message {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch req := req.(type) {
@@ -138,7 +176,7 @@ func (d *delivery[R]) respond(req any) proto.Message {
 		}
 		return &queueboxv1.RenewResponse{}
 	case *queueboxv1.CompleteRequest:
-		d.settlement = Report[R]{Outcome: queuebox.OutcomeCompleted, EncodedResult: req.GetResult(), ResultError: req.GetResultError()}
+		d.settlement = Report{Outcome: queuebox.OutcomeCompleted, EncodedResult: req.GetResult(), ResultError: req.GetResultError()}
 		resp := &queueboxv1.CompleteResponse{}
 		for i, followUp := range req.GetFollowUps() {
 			d.settlement.FollowUps = append(d.settlement.FollowUps, messageOf(followUp))
@@ -146,13 +184,13 @@ func (d *delivery[R]) respond(req any) proto.Message {
 		}
 		return resp
 	case *queueboxv1.RetryRequest:
-		d.settlement = Report[R]{Outcome: queuebox.OutcomeRetried, Error: req.GetError(), Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
+		d.settlement = Report{Outcome: queuebox.OutcomeRetried, Error: req.GetError(), Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
 		return &queueboxv1.RetryResponse{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_RETRIED}
 	case *queueboxv1.DeadLetterRequest:
-		d.settlement = Report[R]{Outcome: queuebox.OutcomeDead, Error: req.GetError(), ReasonCode: req.GetReasonCode()}
+		d.settlement = Report{Outcome: queuebox.OutcomeDead, Error: req.GetError(), ReasonCode: req.GetReasonCode()}
 		return &queueboxv1.DeadLetterResponse{}
 	case *queueboxv1.ReleaseRequest:
-		d.settlement = Report[R]{Outcome: queuebox.OutcomeReleased, Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
+		d.settlement = Report{Outcome: queuebox.OutcomeReleased, Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
 		return &queueboxv1.ReleaseResponse{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_RELEASED}
 	case *queueboxv1.DeclareQueueRequest:
 		return &queueboxv1.DeclareQueueResponse{}

@@ -19,7 +19,7 @@ func TestAnOrderIsShipped(t *testing.T) {
 	check(err)
 	useDatabase(pool)
 	recorder := queueboxtest.NewSQLRecorder(t, pool)
-	orders = queuebox.NewQueue[Order, any](recorder.Client, "orders")
+	orders = queuebox.NewQueue[Order](recorder.Client, "orders")
 
 	for _, body := range []string{`{"item": "tea"}`, `{"item": "sold-out"}`} {
 		postOrder(httptest.NewRecorder(), httptest.NewRequest("POST", "/orders", strings.NewReader(body)))

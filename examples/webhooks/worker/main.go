@@ -65,8 +65,8 @@ func run(ctx context.Context, o options, out io.Writer) error {
 		Lease:       o.lease,
 		StopTimeout: 5 * time.Second,
 	})
-	queuebox.NewQueue[[]byte, any](client, o.queue).WithCodec(queuebox.RawCodec{}).Handle(worker, func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
-		return nil, p.handle(ctx, job.Handle)
+	queuebox.NewQueue[[]byte](client, o.queue).WithCodec(queuebox.RawCodec{}).Handle(worker, func(ctx context.Context, job *queuebox.Job[[]byte]) error {
+		return p.handle(ctx, job.Handle)
 	})
 	fmt.Fprintln(out, "ready")
 	if err := worker.Run(ctx); err != nil && !errors.Is(err, context.Canceled) {

@@ -296,7 +296,7 @@ func takeSelects(t *testing.T, q testQueue) {
 	cancelled := abandon("cancelled", queuebox.NewMessage{})
 	abandon("exhausted", queuebox.NewMessage{MaxAttempts: 1})
 	expired := abandon("lease expired", queuebox.NewMessage{Priority: -1})
-	_, err := queuebox.NewQueue[any, any](q.client, q.config.Queue).Cancel(t.Context(), queuebox.Target{MessageID: cancelled})
+	_, err := queuebox.NewQueue[any](q.client, q.config.Queue).Cancel(t.Context(), queuebox.Target{MessageID: cancelled})
 	require.NoError(t, err)
 	q.add(t, "parked", queuebox.NewMessage{OrderingKey: "held"})
 	q.add(t, "delayed", queuebox.NewMessage{Delay: time.Hour})

@@ -27,7 +27,7 @@ func applicationDB(t *testing.T) *sql.DB {
 
 func TestRunSupportsAHandlerThatCompletesInItsTransaction(t *testing.T) {
 	db := applicationDB(t)
-	q := queuebox.NewQueue[int, string](nil, "q")
+	q := queuebox.NewResultQueue[int, string](nil, "q")
 	ship := func(ctx context.Context, job *queuebox.Job[int]) (string, error) {
 		require.NoError(t, q.SetResult(job.Handle, "shipped"))
 		require.NoError(t, q.FollowUp(job.Handle, 0))
@@ -44,16 +44,16 @@ func TestRunSupportsAHandlerThatCompletesInItsTransaction(t *testing.T) {
 		return "", err
 	}
 
-	report, err := queueboxtest.Run(t.Context(), q, ship, -1)
+	report, err := queueboxtest.RunResult(t.Context(), q, ship, -1)
 	require.NoError(t, err)
-	require.Equal(t, queueboxtest.Report[string]{Outcome: queuebox.OutcomeRetried, Error: "no such order"}, report)
+	require.Equal(t, queueboxtest.Report{Outcome: queuebox.OutcomeRetried, Error: "no such order"}, report.Report)
 
-	report, err = queueboxtest.Run(t.Context(), q, ship, 17)
+	report, err = queueboxtest.RunResult(t.Context(), q, ship, 17)
 	require.NoError(t, err)
 	require.Equal(t, queuebox.OutcomeCompleted, report.Outcome, report.Error)
 	require.Equal(t, "shipped", report.Result)
 	require.Len(t, report.FollowUps, 1)
-	enqueued, err := queueboxtest.Decode(q, report.Enqueued)
+	enqueued, err := queueboxtest.Decode(q.Queue, report.Enqueued)
 	require.NoError(t, err)
 	require.Equal(t, []int{18}, enqueued)
 	var rows string
@@ -64,7 +64,7 @@ func TestRunSupportsAHandlerThatCompletesInItsTransaction(t *testing.T) {
 func TestASQLRecorderHasOnlyCommittedMessages(t *testing.T) {
 	db := applicationDB(t)
 	recorder := queueboxtest.NewSQLRecorder(t, db)
-	q := queuebox.NewQueue[int, any](recorder.Client, "q")
+	q := queuebox.NewQueue[int](recorder.Client, "q")
 	for n, end := range []func(*sql.Tx) error{(*sql.Tx).Rollback, (*sql.Tx).Commit} {
 		tx, err := db.BeginTx(t.Context(), nil)
 		require.NoError(t, err)

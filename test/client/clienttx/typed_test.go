@@ -17,7 +17,7 @@ func TestF4_F6_FollowUpInheritsAClosedBatch(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		ctx := t.Context()
 		admin := queueboxv1.NewAdminServiceClient(w.client.Conn())
-		q := queuebox.NewQueue[int, any](w.client, "q")
+		q := queuebox.NewQueue[int](w.client, "q")
 		_, err := q.StartBatch(ctx, []queuebox.Member{q.Member(1, queuebox.WithGroupKey("acme"))}, 2, queuebox.WithIdempotencyKey("b"))
 		require.NoError(t, err)
 		_, err = w.claim(t, time.Minute).DeadLetter(ctx, "", nil)
@@ -43,7 +43,7 @@ func TestE12_TypedJobCommitsItsResultAndFollowUps(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		orders, next := queuebox.NewQueue[int32, int32](w.client, "orders"), queuebox.NewQueue[int32, any](w.client, "q")
+		orders, next := queuebox.NewResultQueue[int32, int32](w.client, "orders"), queuebox.NewQueue[int32](w.client, "q")
 
 		worker := queuebox.NewWorker(w.client, queuebox.WorkerConfig{})
 		orders.Handle(worker, func(ctx context.Context, job *queuebox.Job[int32]) (int32, error) {

@@ -395,7 +395,7 @@ func (f *fixture) inherits(t *testing.T) {
 	_, err = f.admin.RedriveMessages(ctx, &queueboxv1.RedriveMessagesRequest{Queue: t.Name(), All: true})
 	require.NoError(t, err)
 
-	q := queuebox.NewQueue[int, any](f.c, t.Name())
+	q := queuebox.NewQueue[int](f.c, t.Name())
 	h := f.claim(t, time.Minute)
 	require.NoError(t, q.FollowUp(h, 3, queuebox.WithIdempotencyKey("next")))
 	_, err = mongotx.Complete(ctx, f.db, h, nil)

@@ -55,7 +55,7 @@ func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
 	require.NoError(t, err)
 	defer func() { _ = pool.Close() }()
 	require.NoError(t, db.Exec("CREATE TABLE shipments (n int)").Error)
-	ctx, q, dialect := t.Context(), queuebox.NewQueue[int, any](client, "q"), sqltx.Dialect(db.Name())
+	ctx, q, dialect := t.Context(), queuebox.NewQueue[int](client, "q"), sqltx.Dialect(db.Name())
 	declared, err := q.Declare(ctx, queuebox.QueueSettings{MinBackoff: time.Second})
 	require.NoError(t, err)
 	require.True(t, declared.Applied)
@@ -120,7 +120,7 @@ func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
 	require.NoError(t, err)
 
 	for _, target := range []queuebox.Target{first, second} {
-		_, err = q.Wait(ctx, target)
+		err = q.Wait(ctx, target)
 		require.NoError(t, err)
 	}
 	_, err = q.State(ctx, undone)
@@ -159,7 +159,7 @@ type hooked struct {
 // BeforeCreate is a GORM hook.
 func (h *hooked) BeforeCreate(tx *gorm.DB) error { return h.hook(tx) }
 
-func requireHooksEnqueueOnlyWithTheirRow(t *testing.T, db *gorm.DB, q *queuebox.Queue[int, any]) {
+func requireHooksEnqueueOnlyWithTheirRow(t *testing.T, db *gorm.DB, q *queuebox.Queue[int]) {
 	t.Helper()
 	var target queuebox.Target
 	row := &hooked{hook: func(tx *gorm.DB) (err error) {

@@ -9,8 +9,8 @@ import (
 
 // Run runs w with a handler for the undecoded messages of one queue.
 func Run(ctx context.Context, w *queuebox.Worker, queue string, handler queuebox.Handler) error {
-	queuebox.NewQueue[[]byte, any](nil, queue).WithCodec(queuebox.RawCodec{}).Handle(w, func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
-		return nil, handler(ctx, job.Handle)
+	queuebox.NewQueue[[]byte](nil, queue).WithCodec(queuebox.RawCodec{}).Handle(w, func(ctx context.Context, job *queuebox.Job[[]byte]) error {
+		return handler(ctx, job.Handle)
 	})
 	return w.Run(ctx)
 }

@@ -18,7 +18,7 @@ import (
 type queueboxApp struct {
 	profile *Profile
 	client  *queuebox.Client
-	queues  []*queuebox.Queue[*event, any]
+	queues  []*queuebox.Queue[*event]
 }
 
 func openQueueBoxApp(_ context.Context, s Spec, instance int) (application, error) {
@@ -32,7 +32,7 @@ func openQueueBoxApp(_ context.Context, s Spec, instance int) (application, erro
 	}
 	app := &queueboxApp{profile: s.Profile, client: client}
 	for _, name := range s.Profile.Queues {
-		app.queues = append(app.queues, queuebox.NewQueue[*event, any](client, name))
+		app.queues = append(app.queues, queuebox.NewQueue[*event](client, name))
 	}
 	return app, nil
 }
@@ -49,18 +49,18 @@ func (a *queueboxApp) enqueueDelayed(ctx context.Context, queue, n int, delay ti
 	for i := range items {
 		items[i] = queuebox.Item[reminder]{Data: reminder{newUUID()}, Options: []queuebox.EnqueueOption{queuebox.WithDelay(delay)}}
 	}
-	_, err := queuebox.NewQueue[reminder, any](a.client, a.profile.Queues[queue]).EnqueueBatch(ctx, items)
+	_, err := queuebox.NewQueue[reminder](a.client, a.profile.Queues[queue]).EnqueueBatch(ctx, items)
 	return err
 }
 
 func (a *queueboxApp) work(ctx context.Context, handle handler) error {
 	worker := queuebox.NewWorker(a.client, queuebox.WorkerConfig{Concurrency: a.profile.Handlers})
 	for _, queue := range a.queues {
-		queue.Handle(worker, func(_ context.Context, job *queuebox.Job[*event]) (any, error) {
+		queue.Handle(worker, func(_ context.Context, job *queuebox.Job[*event]) error {
 			if err := handle(job.Data, int(job.Attempt)); err != nil {
-				return nil, queuebox.RetryAfter(err, a.profile.RetryDelay)
+				return queuebox.RetryAfter(err, a.profile.RetryDelay)
 			}
-			return nil, nil //nolint:nilnil // the handler has no result
+			return nil
 		})
 	}
 	return worker.Run(ctx)

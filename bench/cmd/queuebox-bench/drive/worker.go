@@ -58,8 +58,8 @@ func (w *workers) enqueue(ctx context.Context, n int) error {
 
 func (w *workers) run(ctx context.Context, handler queuebox.Handler) error {
 	worker := queuebox.NewWorker(w.client, queuebox.WorkerConfig{Concurrency: w.handlers, StopTimeout: 5 * time.Second})
-	queuebox.NewQueue[[]byte, any](w.client, w.spec.Queue).WithCodec(queuebox.RawCodec{}).Handle(worker, func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
-		return nil, handler(ctx, job.Handle)
+	queuebox.NewQueue[[]byte](w.client, w.spec.Queue).WithCodec(queuebox.RawCodec{}).Handle(worker, func(ctx context.Context, job *queuebox.Job[[]byte]) error {
+		return handler(ctx, job.Handle)
 	})
 	return worker.Run(ctx)
 }

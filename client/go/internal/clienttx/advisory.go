@@ -89,13 +89,13 @@ func (w *AdvisoryWorker[W]) Run(ctx context.Context) error {
 		w.Key = func(m *queuebox.Message) string { return m.ID }
 	}
 	worker := queuebox.NewWorker(w.Client, w.Config)
-	queue := queuebox.NewQueue[[]byte, any](w.Client, w.Config.Queue).WithCodec(queuebox.RawCodec{})
-	handle := func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
-		return nil, handler(ctx, job.Handle)
+	queue := queuebox.NewQueue[[]byte](w.Client, w.Config.Queue).WithCodec(queuebox.RawCodec{})
+	handle := func(ctx context.Context, job *queuebox.Job[[]byte]) error {
+		return handler(ctx, job.Handle)
 	}
 	queue.Handle(worker, handle)
 	for _, task := range w.Tasks {
-		queuebox.NewTask[[]byte, any](queue, task).Handle(worker, handle)
+		queuebox.NewTask[[]byte](queue, task).Handle(worker, handle)
 	}
 	return worker.Run(ctx)
 }

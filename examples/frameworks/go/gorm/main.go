@@ -23,7 +23,7 @@ const schema = `CREATE TABLE IF NOT EXISTS orders (id bigserial PRIMARY KEY, ite
 type Order struct{ ID int64 }
 
 var db *gorm.DB
-var orders *queuebox.Queue[Order, any]
+var orders *queuebox.Queue[Order]
 
 func postOrder(w http.ResponseWriter, r *http.Request) {
 	var form struct{ Item string }
@@ -48,11 +48,11 @@ func place(ctx context.Context, item string) error {
 	})
 }
 
-func ship(ctx context.Context, job *queuebox.Job[Order]) (any, error) {
+func ship(ctx context.Context, job *queuebox.Job[Order]) error {
 	_, err := gormtx.Complete(ctx, db, job.Handle, func(tx *gorm.DB) error {
 		return tx.Exec("INSERT INTO shipments VALUES (?)", job.Data.ID).Error
 	})
-	return nil, err
+	return err
 }
 
 func main() {
@@ -60,7 +60,7 @@ func main() {
 	check(err)
 	db, err = gorm.Open(postgres.Open(os.Getenv("DATABASE_URL")))
 	check(err)
-	orders = queuebox.NewQueue[Order, any](client, "orders").WithSettings(queuebox.QueueSettings{MaxAttempts: new(int32(10))})
+	orders = queuebox.NewQueue[Order](client, "orders").WithSettings(queuebox.QueueSettings{MaxAttempts: new(int32(10))})
 	if os.Args[1] == "web" {
 		check(db.Exec(schema).Error)
 		http.HandleFunc("POST /orders", postOrder)

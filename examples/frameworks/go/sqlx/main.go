@@ -23,7 +23,7 @@ const schema = `CREATE TABLE IF NOT EXISTS orders (id bigserial PRIMARY KEY, ite
 type Order struct{ ID int64 }
 
 var db = sqlx.MustOpen("pgx", os.Getenv("DATABASE_URL"))
-var orders *queuebox.Queue[Order, any]
+var orders *queuebox.Queue[Order]
 
 func postOrder(w http.ResponseWriter, r *http.Request) {
 	var form struct{ Item string }
@@ -53,18 +53,18 @@ func place(ctx context.Context, item string) error {
 	return tx.Commit()
 }
 
-func ship(ctx context.Context, job *queuebox.Job[Order]) (any, error) {
+func ship(ctx context.Context, job *queuebox.Job[Order]) error {
 	_, err := sqltx.CompleteWith(ctx, db.BeginTxx, sqltx.Postgres, job.Handle, func(ctx context.Context, tx *sqlx.Tx) error {
 		_, err := tx.ExecContext(ctx, "INSERT INTO shipments VALUES ($1)", job.Data.ID)
 		return err
 	})
-	return nil, err
+	return err
 }
 
 func main() {
 	client, err := queuebox.Dial("")
 	check(err)
-	orders = queuebox.NewQueue[Order, any](client, "orders").WithSettings(queuebox.QueueSettings{MaxAttempts: new(int32(10))})
+	orders = queuebox.NewQueue[Order](client, "orders").WithSettings(queuebox.QueueSettings{MaxAttempts: new(int32(10))})
 	if os.Args[1] == "web" {
 		db.MustExec(schema)
 		http.HandleFunc("POST /orders", postOrder)

@@ -50,13 +50,13 @@ func main() {
 	}
 }
 
-func (d *driver) queue(name, codec, task string) *queuebox.Queue[any, any] {
-	q := queuebox.NewQueue[any, any](d.client, name)
+func (d *driver) queue(name, codec, task string) *queuebox.ResultQueue[any, any] {
+	q := queuebox.NewResultQueue[any, any](d.client, name)
 	if codec == "bytes" {
 		q = q.WithCodec(queuebox.RawCodec{})
 	}
 	if task != "" {
-		q = queuebox.NewTask[any, any](q, task)
+		q = queuebox.NewResultTask[any, any](q.Queue, task)
 	}
 	return q
 }
@@ -162,7 +162,7 @@ func (d *driver) connect(c *command) (err error) {
 	return err
 }
 
-func (d *driver) batch(ctx context.Context, q *queuebox.Queue[any, any], c *command) (_ object, err error) {
+func (d *driver) batch(ctx context.Context, q *queuebox.ResultQueue[any, any], c *command) (_ object, err error) {
 	var b queuebox.CancelledBatch
 	switch c.Action {
 	case "start":
@@ -189,7 +189,7 @@ func (d *driver) batch(ctx context.Context, q *queuebox.Queue[any, any], c *comm
 	}}, err
 }
 
-func schedule(ctx context.Context, q *queuebox.Queue[any, any], c *command) (_ object, err error) {
+func schedule(ctx context.Context, q *queuebox.ResultQueue[any, any], c *command) (_ object, err error) {
 	s := queuebox.Schedule{
 		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Every: c.Every.duration(),
 		Attributes: c.Message.Attributes, GroupKey: c.Message.GroupKey,

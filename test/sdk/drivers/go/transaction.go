@@ -34,7 +34,7 @@ func (db *database) openMySQL() *sql.DB {
 	return sql.OpenDB(connector)
 }
 
-func (d *driver) enqueueTx(ctx context.Context, q *queuebox.Queue[any, any], c *command) (object, error) {
+func (d *driver) enqueueTx(ctx context.Context, q *queuebox.ResultQueue[any, any], c *command) (object, error) {
 	enqueue := func(tx queuebox.Tx, commit func() error) (object, error) {
 		target, err := q.EnqueueTx(ctx, tx, c.Message.data(c.Codec), c.Message.options()...)
 		if err == nil && c.Commit && commit != nil {

@@ -60,15 +60,15 @@ func (d *driver) work(ctx context.Context, c *command) error {
 }
 
 // register registers handler for the queue and for each of its tasks.
-func register[T, R any](d *driver, spec *workQueue, handler queuebox.JobHandler[T, R]) {
-	q := queuebox.NewQueue[T, R](d.client, spec.Name)
+func register[T, R any](d *driver, spec *workQueue, handler queuebox.ResultHandler[T, R]) {
+	q := queuebox.NewResultQueue[T, R](d.client, spec.Name)
 	if spec.Codec == "bytes" {
 		q = q.WithCodec(queuebox.RawCodec{})
 	}
 	if spec.Settings != nil {
 		q = q.WithSettings(spec.Settings.convert())
 	}
-	handle := func(q *queuebox.Queue[T, R], task string) {
+	handle := func(q *queuebox.ResultQueue[T, R], task string) {
 		q.Handle(d.worker, func(ctx context.Context, job *queuebox.Job[T]) (R, error) {
 			outcome := job.BatchOutcome
 			event("started", job.Message, object{
@@ -84,7 +84,7 @@ func register[T, R any](d *driver, spec *workQueue, handler queuebox.JobHandler[
 		handle(q, "")
 	}
 	for _, task := range spec.Tasks {
-		handle(queuebox.NewTask[T, R](q, task), task)
+		handle(queuebox.NewResultTask[T, R](q.Queue, task), task)
 	}
 }
 

@@ -27,7 +27,7 @@ type Order struct {
 
 var (
 	db               *gorm.DB
-	orders, receipts *queuebox.Queue[Order, any]
+	orders, receipts *queuebox.Queue[Order]
 )
 
 // way stores an order and enqueues its messages.
@@ -48,7 +48,7 @@ func insert(tx *gorm.DB, item string) (Order, error) {
 	return order, err
 }
 
-func enqueue(tx *gorm.DB, q *queuebox.Queue[Order, any], order Order) error {
+func enqueue(tx *gorm.DB, q *queuebox.Queue[Order], order Order) error {
 	_, err := q.EnqueueTx(tx.Statement.Context, gormtx.Wrap(tx), order)
 	return err
 }
@@ -107,12 +107,12 @@ func inHook(db *gorm.DB, item string) error {
 	return db.Table("orders").Create(&hooked{Item: item}).Error
 }
 
-func insertInto(table string) queuebox.JobHandler[Order, any] {
-	return func(ctx context.Context, job *queuebox.Job[Order]) (any, error) {
+func insertInto(table string) queuebox.JobHandler[Order] {
+	return func(ctx context.Context, job *queuebox.Job[Order]) error {
 		_, err := gormtx.Complete(ctx, db, job.Handle, func(tx *gorm.DB) error {
 			return tx.Exec("INSERT INTO "+table+" VALUES (?)", job.Data.ID).Error
 		})
-		return nil, err
+		return err
 	}
 }
 
@@ -121,8 +121,8 @@ func main() {
 	check(err)
 	db, err = gorm.Open(postgres.Open(os.Getenv("DATABASE_URL")))
 	check(err)
-	orders = queuebox.NewQueue[Order, any](client, "orders").WithSettings(queuebox.QueueSettings{MaxAttempts: new(int32(7))})
-	receipts = queuebox.NewTask[Order, any](orders, "receipt")
+	orders = queuebox.NewQueue[Order](client, "orders").WithSettings(queuebox.QueueSettings{MaxAttempts: new(int32(7))})
+	receipts = queuebox.NewTask[Order](orders, "receipt")
 	if os.Args[1] == "web" {
 		check(db.Exec(schema).Error)
 		http.Handle("POST /orders", way(withReceipt))
