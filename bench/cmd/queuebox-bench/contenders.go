@@ -12,10 +12,10 @@ type contender struct {
 	system, load string
 	// keys is the number of ordering keys.
 	keys int
-	// rate, if nonzero, fixes the messages per second of the production profile or the outbox.
+	// rate, if nonzero, fixes the messages per second of a profile.
 	rate int
 	// totals is the query that counts the completed messages, and those among them that were
-	// retried. Only the production profile uses it.
+	// retried. Only a profile uses it.
 	totals string
 	// secure makes the production profile use TLS and a token between clients and replicas.
 	secure bool
@@ -31,14 +31,11 @@ type measure struct {
 	// backlog, if nonzero, is an upper limit on the --backlog flag for this scenario.
 	backlog    int
 	contenders []contender
-	// profile holds the parameters of the production workload, and workload is its description in
-	// the report. Both are unset for other scenarios.
+	// profile holds the parameters of a production or small-team workload, and workload is its
+	// description in the report. Both are unset for other scenarios.
 	profile  *drive.Profile
 	workload string
 }
-
-// noBacklog is the value of measure.backlog for a scenario that starts with an empty queue.
-const noBacklog = -1
 
 const (
 	oursBatch     = "BatchEnqueue, Claim, BatchSettle over 4 connections; default server settings"
@@ -57,22 +54,17 @@ func river(quick bool) contender {
 	return contender{name: "river", title: "River", settings: riverBest, system: "river", load: "river", quick: quick}
 }
 
-// outboxMeasure returns a scenario in which each transaction commits one business row and one
-// message. A rate of zero means as fast as possible.
-func outboxMeasure(name, title string, rate int) measure {
-	return measure{name: name, title: title, payload: 2048, backlog: noBacklog, contenders: []contender{
-		{name: "queuebox", title: "QueueBox", settings: "32 writers call queuebox.enqueue; 2000 handlers; default server settings", system: "queuebox", load: "queuebox-outbox", rate: rate, quick: rate == 0},
-		{name: "river", title: "River", settings: "32 writers call InsertTx; MaxWorkers 2000, FetchCooldown 2 ms, FetchPollInterval 20 ms", system: "river", load: "river-outbox", rate: rate, quick: rate == 0},
-	}}
-}
-
 // measures returns all benchmark scenarios, in the order in which the report shows them.
 func measures() []measure {
 	return []measure{
 		productionMeasure("production", "Production profile: throughput", 0),
 		productionMeasure("production-latency", "Production profile: latency at equal load", productionRate),
-		outboxMeasure("outbox", "Outbox: throughput", 0),
-		outboxMeasure("outbox-latency", "Outbox: time from COMMIT to handler at equal load", productionRate),
+		poolMeasure(4),
+		poolMeasure(16),
+		poolMeasure(64),
+		poolMeasure(256),
+		transactionMeasure("transactions", "Small team: transactional enqueues at full load", 0),
+		transactionMeasure("transactions-latency", "Small team: transactional enqueues at equal load", productionRate),
 		{
 			name: "throughput", title: "Throughput, 100-byte payload", payload: 100,
 			contenders: []contender{

@@ -26,6 +26,7 @@ const (
 	productionPayload = 2048
 
 	queueboxTotals = "SELECT count(*), count(*) FILTER (WHERE attempt > 1) FROM queuebox.completed"
+	riverTotals    = "SELECT count(*), count(*) FILTER (WHERE attempt > 1) FROM river_job WHERE state = 'completed'"
 )
 
 func productionProfile() *drive.Profile {
@@ -72,7 +73,7 @@ func productionMeasure(name, title string, rate int) measure {
 			{
 				name: "river", title: "River", system: "river", load: "river", rate: rate, quick: rate == 0,
 				settings: "Insert, unique by queue and key; pool of 20 per instance; " + riverFetch,
-				totals:   "SELECT count(*), count(*) FILTER (WHERE attempt > 1) FROM river_job WHERE state = 'completed'",
+				totals:   riverTotals,
 			},
 			{
 				name: "pg-boss", title: "pg-boss", system: "pgboss-production", load: "pg-boss", rate: rate, quick: rate == 0,
@@ -88,8 +89,8 @@ func productionMeasure(name, title string, rate int) measure {
 	}
 }
 
-// deploy gives r a new database, a proxy and its replicas, and calls use with a copy of profile that
-// names the replicas. It drops the database afterwards, so that vacuuming its tables cannot slow down
+// deploy gives r a new database, its replicas and any proxy, and calls use with a copy of profile
+// that names the replicas. It drops the database afterwards, so that vacuuming its tables cannot slow down
 // the next queue under test.
 func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile, use func(*drive.Profile) error) error {
 	i := &r.instance
@@ -97,10 +98,12 @@ func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile,
 		return err
 	}
 	defer func() { _ = s.postgres.Exec(ctx, "postgres", "DROP DATABASE "+i.database+" WITH (FORCE)") }()
-	if err := s.startProxy(ctx, i); err != nil {
-		return err
+	if !profile.SmallTeam() {
+		if err := s.startProxy(ctx, i); err != nil {
+			return err
+		}
+		defer i.proxy.Stop(syscall.SIGTERM, 5*time.Second)
 	}
-	defer i.proxy.Stop(syscall.SIGTERM, 5*time.Second)
 	if r.secure {
 		c, err := s.newCredentials(ctx)
 		if err != nil {

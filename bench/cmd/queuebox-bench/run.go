@@ -18,10 +18,10 @@ import (
 
 // runCmd holds the flags of the run command.
 type runCmd struct {
-	Measures   []string      `help:"Measures to run (default all): production, production-latency, outbox, outbox-latency, throughput, payload-4k, ordering." placeholder:"NAME"`
+	Measures   []string      `help:"Measures to run (default all): production, production-latency, pool-4, pool-16, pool-64, pool-256, transactions, transactions-latency, throughput, payload-4k, ordering." placeholder:"NAME"`
 	Contenders []string      `help:"Run only the contenders whose names start with one of these prefixes." placeholder:"PREFIX"`
-	Window     time.Duration `help:"Length of each measurement window (default 3s; 60s in the production profile)." placeholder:"DURATION"`
-	Warmup     time.Duration `help:"Unmeasured warm-up before each window (default 1s; 2s in the production profile)." placeholder:"DURATION"`
+	Window     time.Duration `help:"Length of each measurement window (default 3s; 10s for a small team; 60s in the production profile)." placeholder:"DURATION"`
+	Warmup     time.Duration `help:"Unmeasured warm-up before each window (default 1s; 2s for a small team and in the production profile)." placeholder:"DURATION"`
 	Rounds     int           `help:"Number of windows per contender." default:"3"`
 	Backlog    int           `help:"Number of messages enqueued before the first window." default:"100000"`
 	Quick      bool          `help:"Run a short smoke test. Its figures are not meaningful."`
@@ -108,6 +108,9 @@ func (c *runCmd) withDefaults(m *measure) *runCmd {
 	if m.profile != nil {
 		window = time.Minute
 		warmup = 2 * time.Second
+		if m.profile.SmallTeam() {
+			window = 10 * time.Second
+		}
 	}
 	out := *c
 	if c.Quick && m.profile != nil {
@@ -186,6 +189,9 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 	bodies := drive.Bodies
 	if m.profile != nil {
 		overrides, bodies = nil, drive.OrderBodies
+		if m.profile.SmallTeam() {
+			bodies = "JSON"
+		}
 	}
 	if err := s.postgres.Override(ctx, overrides); err != nil {
 		return nil, err
@@ -291,7 +297,7 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 
 // backlogFor returns the number of messages to enqueue before scenario m starts.
 func (c *runCmd) backlogFor(m *measure) int {
-	if m.profile != nil || m.backlog == noBacklog {
+	if m.profile != nil {
 		return 0
 	}
 	if m.backlog > 0 {

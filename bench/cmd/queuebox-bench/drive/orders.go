@@ -21,7 +21,9 @@ type event struct {
 	Fail bool `json:"fail"`
 	// Sent is the time of the enqueue call, in microseconds since the load generator started.
 	Sent  int64 `json:"sent"`
-	Order Order `json:"order"`
+	Order Order `json:"order,omitzero"`
+	// Note takes the place of Order in a small payload.
+	Note string `json:"note,omitempty"`
 }
 
 // Order is a typical application document. It mixes repetitive text (field names and common words)

@@ -8,14 +8,21 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 )
 
-// Profile describes the production workload. peers/node/production.mjs implements the same workload
-// for the Node.js queue libraries.
+// Profile describes an application's workload. peers/node/production.mjs implements the production
+// workload for the Node.js queue libraries.
 type Profile struct {
 	Queues []string `json:"queues"`
+	// Enqueue is InBatches or InTransactions for a small team. In production, it is empty: each message
+	// has its own call and idempotency key.
+	Enqueue string `json:"enqueue,omitempty"`
+	// HandlerTime is how long each handler sleeps.
+	HandlerTime time.Duration `json:"handlerTime,omitempty"`
 	// Instances is the number of application instances. Each has its own connections, enqueues an
 	// equal share of the messages and consumes every queue.
 	Instances int `json:"instances"`
@@ -51,6 +58,9 @@ type application interface {
 	// enqueue adds e to the queue at the given index in Profile.Queues. It does nothing if that
 	// queue already holds a message with the idempotency key e.Key.
 	enqueue(ctx context.Context, queue int, e *event) error
+	// enqueueBatch and enqueueTx add messages to the first queue, without asking for deduplication.
+	enqueueBatch(ctx context.Context, events []*event) error
+	enqueueTx(ctx context.Context, tx pgx.Tx, e *event) error
 	// enqueueDelayed adds n reminders to a queue in one call. They are due after delay.
 	enqueueDelayed(ctx context.Context, queue, n int, delay time.Duration) error
 	// work consumes every queue until ctx is done. It returns only after the result of every handler
@@ -71,6 +81,8 @@ type production struct {
 	meter     *Meter
 	instances []application
 	began     time.Time
+	note      string        // the text of small payloads
+	writers   *pgxpool.Pool // only for InTransactions
 	// room limits the backlog. It is nil if messages are enqueued at a fixed rate.
 	room                      *semaphore.Weighted
 	sent, retried, successful atomic.Int64
@@ -89,7 +101,7 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 	default:
 		return fmt.Errorf("unknown load %q", s.Load)
 	}
-	p := &production{Profile: s.Profile, meter: m, began: time.Now()}
+	p := &production{Profile: s.Profile, meter: m, began: time.Now(), note: words(SmallPayload)}
 	if s.Rate == 0 {
 		p.room = semaphore.NewWeighted(int64(p.Backlog))
 	}
@@ -103,6 +115,12 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 	}
 	if s.Do == Fill {
 		return p.fillDelayed(ctx, s.Count)
+	}
+	if p.Enqueue == InTransactions {
+		if err := p.openWriters(ctx, s.Database); err != nil {
+			return err
+		}
+		defer p.writers.Close()
 	}
 	ctx, stopWorkers := context.WithCancel(ctx)
 	defer stopWorkers()
@@ -133,9 +151,18 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 // as the backlog limit allows.
 func (p *production) produce(ctx context.Context, rate int) error {
 	calls, ctx := errgroup.WithContext(ctx)
+	enqueue := p.enqueue
+	size := int64(1)
+	switch p.Enqueue {
+	case InBatches:
+		enqueue = p.enqueueBatch
+		size = BatchSize
+	case InTransactions:
+		enqueue = p.enqueueInTransaction
+	}
 	// Do not cancel enqueue calls when the measurement ends. A canceled call might or might not
 	// have stored its message, so p.sent could differ from the number of stored messages.
-	send := func() error { return p.enqueue(context.WithoutCancel(ctx), time.Now()) }
+	send := func() error { return enqueue(context.WithoutCancel(ctx), time.Now()) }
 	if rate > 0 {
 		// Each call has its own goroutine, so that slow calls do not reduce the load.
 		for due := time.Now(); ctx.Err() == nil; due = due.Add(time.Second / time.Duration(rate)) {
@@ -146,7 +173,7 @@ func (p *production) produce(ctx context.Context, rate int) error {
 	}
 	for range p.Producers {
 		calls.Go(func() (err error) {
-			for err == nil && p.room.Acquire(ctx, 1) == nil {
+			for err == nil && p.room.Acquire(ctx, size) == nil {
 				err = send()
 			}
 			return err
@@ -181,7 +208,8 @@ func (p *production) handle(e *event, attempt int) error {
 	if attempt == 1 {
 		if p.room != nil {
 			p.room.Release(1)
-		} else {
+		}
+		if p.room == nil || p.Enqueue == InTransactions {
 			p.meter.Took(StepStart, p.began.Add(time.Duration(e.Sent)*time.Microsecond))
 		}
 		if e.Fail {
@@ -189,6 +217,7 @@ func (p *production) handle(e *event, attempt int) error {
 			return errFirstAttempt
 		}
 	}
+	time.Sleep(p.HandlerTime)
 	p.successful.Add(1)
 	p.meter.Done(1)
 	return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/riverqueue/river/riverdriver/riverpgxv5"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/pgxtx"
 )
 
 // queueboxApp uses one Go client, connected to one replica, for its producers and its worker.
@@ -22,7 +23,10 @@ type queueboxApp struct {
 }
 
 func openQueueBoxApp(_ context.Context, s Spec, instance int) (application, error) {
-	options := []queuebox.Option{queuebox.WithLogger(nil), queuebox.WithRequestTimeout(time.Minute), queuebox.WithoutGeneratedKeys()}
+	options := []queuebox.Option{queuebox.WithLogger(nil), queuebox.WithRequestTimeout(time.Minute)}
+	if !s.Profile.SmallTeam() {
+		options = append(options, queuebox.WithoutGeneratedKeys())
+	}
 	if s.Profile.CAFile != "" {
 		options = append(options, queuebox.WithCAFile(s.Profile.CAFile), queuebox.WithToken(queuebox.TokenFile(s.Profile.TokenFile)))
 	}
@@ -41,6 +45,20 @@ func (a *queueboxApp) close() { _ = a.client.Close() }
 
 func (a *queueboxApp) enqueue(ctx context.Context, queue int, e *event) error {
 	_, err := a.queues[queue].Enqueue(ctx, e, queuebox.WithIdempotencyKey(e.Key))
+	return err
+}
+
+func (a *queueboxApp) enqueueBatch(ctx context.Context, events []*event) error {
+	items := make([]queuebox.Item[*event], len(events))
+	for i, e := range events {
+		items[i].Data = e
+	}
+	_, err := a.queues[0].EnqueueBatch(ctx, items)
+	return err
+}
+
+func (a *queueboxApp) enqueueTx(ctx context.Context, tx pgx.Tx, e *event) error {
+	_, err := a.queues[0].EnqueueTx(ctx, pgxtx.Wrap(tx), e)
 	return err
 }
 
@@ -99,6 +117,10 @@ func openRiverApp(ctx context.Context, s Spec, _ int) (application, error) {
 	if s.Rate > 0 && s.Do != Steady {
 		config.FetchCooldown = riverFastest
 	}
+	if s.Profile.SmallTeam() {
+		config.FetchCooldown = riverFastest
+		config.FetchPollInterval = 50 * time.Millisecond
+	}
 	for _, name := range s.Profile.Queues {
 		config.Queues[name] = river.QueueConfig{MaxWorkers: s.Profile.Handlers}
 	}
@@ -113,6 +135,21 @@ func (a *riverApp) close() { a.pool.Close() }
 
 func (a *riverApp) enqueue(ctx context.Context, queue int, e *event) error {
 	_, err := a.client.Insert(ctx, *e, &river.InsertOpts{Queue: a.profile.Queues[queue], UniqueOpts: river.UniqueOpts{ByArgs: true, ByQueue: true}})
+	return err
+}
+
+func (a *riverApp) enqueueBatch(ctx context.Context, events []*event) error {
+	options := &river.InsertOpts{Queue: a.profile.Queues[0]}
+	params := make([]river.InsertManyParams, len(events))
+	for i, e := range events {
+		params[i] = river.InsertManyParams{Args: *e, InsertOpts: options}
+	}
+	_, err := a.client.InsertManyFast(ctx, params)
+	return err
+}
+
+func (a *riverApp) enqueueTx(ctx context.Context, tx pgx.Tx, e *event) error {
+	_, err := a.client.InsertTx(ctx, tx, *e, &river.InsertOpts{Queue: a.profile.Queues[0]})
 	return err
 }
 

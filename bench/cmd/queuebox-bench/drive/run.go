@@ -30,8 +30,6 @@ func loads() map[string]func(context.Context, Spec) (load, error) {
 		"queuebox-batch-100":   callers{callers: 8, batch: 100}.open,
 		"queuebox-batch-1000":  callers{callers: 4, batch: 1000}.open,
 		"queuebox-worker-2000": workers{handlers: 2000}.open,
-		"queuebox-outbox":      openQueueBoxOutbox,
-		"river-outbox":         openRiverOutbox,
 		"river":                riverShape{}.open,
 		"river-single":         riverShape{single: true}.open,
 		"pgmq-delete-100":      tableShape{callers: 8, batch: 100}.open,

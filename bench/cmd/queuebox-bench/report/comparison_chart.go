@@ -31,7 +31,7 @@ type comparison struct {
 // comparisons returns the rows of panels. They include the measures in which QueueBox is behind.
 func comparisons() [][]comparison {
 	production := []string{"queuebox", "river", "pg-boss", "bullmq"}
-	outbox := []string{"queuebox", "river"}
+	smallTeam := []string{"queuebox", "river"}
 	batches := []string{"queuebox-batch-1000", "river", "pg-boss-1000", "graphile-worker-local", "pgmq-delete-1000"}
 	return [][]comparison{
 		{
@@ -49,17 +49,21 @@ func comparisons() [][]comparison {
 			},
 		},
 		{
-			{title: "Enqueue in your transaction: rate", unit: "messages/s", measure: "outbox", figure: Rate, contenders: outbox},
-			{title: "Enqueue in your transaction: WAL", unit: "bytes per message", measure: "outbox", figure: WAL, lowerIsBetter: true, contenders: outbox},
+			{title: "Small team: 4 handlers", unit: "messages/s", measure: "pool-4", figure: Rate, contenders: smallTeam},
+			{title: "Small team: 16 handlers", unit: "messages/s", measure: "pool-16", figure: Rate, contenders: smallTeam},
+		},
+		{
+			{title: "Enqueue in your transaction: rate", unit: "messages/s", measure: "transactions", figure: Rate, contenders: smallTeam},
+			{title: "Enqueue in your transaction: WAL", unit: "bytes per message", measure: "transactions", figure: WAL, lowerIsBetter: true, contenders: smallTeam},
 		},
 		{
 			{
-				title: "Enqueue in your transaction: latency at 100 messages/s", unit: "p99 in ms from commit to handler", measure: "outbox-latency",
-				figure: Percentile(drive.StepStart, 99), lowerIsBetter: true, contenders: outbox,
+				title: "Enqueue in your transaction: latency at 100 messages/s", unit: "p99 in ms from enqueue to handler", measure: "transactions-latency",
+				figure: Percentile(drive.StepStart, 99), lowerIsBetter: true, contenders: smallTeam,
 			},
 			{
-				title: "Enqueue in your transaction: CPU at 100 messages/s", unit: "µs per message in all processes", measure: "outbox-latency",
-				figure: AllCPU, lowerIsBetter: true, contenders: outbox,
+				title: "Enqueue in your transaction: CPU at 100 messages/s", unit: "µs per message in all processes", measure: "transactions-latency",
+				figure: AllCPU, lowerIsBetter: true, contenders: smallTeam,
 			},
 		},
 	}

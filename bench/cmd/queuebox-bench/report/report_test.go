@@ -115,7 +115,7 @@ func TestTable(t *testing.T) {
 }
 
 func TestChartShowsTheBestContenderFirst(t *testing.T) {
-	r := &Report{Measures: []Measure{{Name: "outbox", Contenders: []Contender{
+	r := &Report{Measures: []Measure{{Name: "transactions", Contenders: []Contender{
 		{Name: "queuebox", Title: "QueueBox", Windows: []Window{window(1, 1000)}},
 		{Name: "river", Title: "River <1>", Windows: []Window{window(1, 2000)}},
 	}}}}
