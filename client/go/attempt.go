@@ -13,7 +13,6 @@ import (
 	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
-	"github.com/queuebox/queuebox/client/go/internal/stuck"
 )
 
 var (
@@ -23,10 +22,10 @@ var (
 )
 
 // attempt runs the handler for one delivery and then settles the message, that is, reports the
-// outcome to the server.
+// outcome to the server. In between, it calls returned.
 //
 //nolint:contextcheck // a settlement must outlive the handler's context
-func (r *run) attempt(ctx context.Context, h *Handle, watch *stuck.Watch) {
+func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 	d := decision.Decision{Action: decision.Retry, Text: errGoexit.Error(), Err: errGoexit}
 	settleCtx := r.settleCtx
 	if tracer := r.client.tracer; tracer != nil {
@@ -50,7 +49,7 @@ func (r *run) attempt(ctx context.Context, h *Handle, watch *stuck.Watch) {
 	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
 	// runtime.Goexit (as t.Fatal does).
 	defer func() {
-		watch.Returned() // a slow settlement is not a stuck handler
+		returned()
 		if v := recover(); v != nil {
 			text := panicText(v)
 			d = decision.For(&panicError{text})

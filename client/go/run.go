@@ -38,7 +38,7 @@ type run struct {
 	settings *QueueSettings
 	renewer  *renewer
 	// slots is a semaphore that enforces WorkerConfig.Concurrency. A slot is occupied from the time
-	// the worker requests a message until the message has been handled and settled.
+	// the worker requests a message until its handler returns; see overlap.
 	slots chan struct{}
 	// tasks counts unfinished jobs.
 	tasks sync.WaitGroup
@@ -53,6 +53,7 @@ type run struct {
 
 	mu             sync.Mutex
 	handlerCancels map[*Handle]context.CancelCauseFunc // one entry per unfinished job
+	settling       int                                 // the jobs whose handlers have returned
 	answered       bool                                // whether the server has answered a request for messages
 	connectionErr  error
 
@@ -118,8 +119,8 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 // runningKey identifies a message in Client.running.
 type runningKey struct{ queue, id string }
 
-// startJob handles and settles h on a new goroutine, and then frees its concurrency slot if it has
-// one. If ctx is done, the message is released without running the handler.
+// startJob handles and settles h on a new goroutine, and frees its concurrency slot if it has one.
+// If ctx is done, the message is released without running the handler.
 func (r *run) startJob(ctx context.Context, h *Handle, holdsSlot bool) {
 	stopping := ctx.Err() != nil
 	// Give the handler its own context instead of h.Context(). The worker must be able to cancel
@@ -136,13 +137,18 @@ func (r *run) startJob(ctx context.Context, h *Handle, holdsSlot bool) {
 	r.handlerCancels[h] = interrupt
 	r.mu.Unlock()
 	compat.Go(&r.tasks, func() {
+		returned := false
 		defer func() {
 			watch.Returned()
 			h.abandon(errAbandoned)
-			r.mu.Lock()
-			delete(r.handlerCancels, h)
-			r.mu.Unlock()
 			cancel(nil)
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			delete(r.handlerCancels, h)
+			if returned {
+				holdsSlot = r.settling > r.config.Concurrency
+				r.settling--
+			}
 			if holdsSlot {
 				<-r.slots
 			}
@@ -157,11 +163,27 @@ func (r *run) startJob(ctx context.Context, h *Handle, holdsSlot bool) {
 		}
 		defer unlock()
 		if h.confirm(r.handlerCtx) { //nolint:contextcheck // only shutdown ends the wait
-			r.attempt(ctx, h, watch)
+			r.attempt(ctx, h, func() {
+				watch.Returned() // a slow settlement is not a stuck handler
+				returned = true
+				r.overlap()
+			})
 		} else if !h.done() {
 			r.release(h, 0)
 		}
 	})
+}
+
+// overlap frees the slot of a handler that has returned, so that the next claim overlaps with its
+// settlement (K7). Each unconfirmed settlement beyond Concurrency keeps a slot, so claims stop when
+// settlements stall.
+func (r *run) overlap() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.settling++
+	if r.settling <= r.config.Concurrency {
+		<-r.slots
+	}
 }
 
 // acquire waits until no other handler in this client is processing the message (K8). On success,
@@ -290,7 +312,7 @@ func (r *run) stop(at time.Time) error {
 	case <-idle:
 		return nil
 	case <-r.settleCtx.Done():
-		return fmt.Errorf("%w: %d handlers still running after %v", ErrStopped, left, budget)
+		return fmt.Errorf("%w: %d handlers or settlements still running after %v", ErrStopped, left, budget)
 	}
 }
 

@@ -20,7 +20,8 @@ type WorkerConfig struct {
 	// [Worker] takes its queues from [Queue.Handle] instead.
 	Queue string
 	// Concurrency is the maximum number of concurrent handlers for each queue. Zero means 1. The
-	// worker claims only as many messages as it can start.
+	// worker claims only as many messages as it can start. It claims the next ones while it settles
+	// earlier ones, so a crash can repeat up to twice this many jobs.
 	Concurrency int
 	// Lease is how long a claim lasts without renewal. Zero uses the queue's default. Leases are
 	// renewed automatically, so handlers may run for longer.

@@ -42,7 +42,7 @@ func (w *Worker) Status() WorkerStatus {
 	s := WorkerStatus{State: w.state, Err: w.failure}
 	for _, r := range w.runs {
 		r.mu.Lock()
-		s.Running += len(r.handlerCancels)
+		s.Running += len(r.handlerCancels) - r.settling
 		answered, err := r.answered, r.connectionErr
 		r.mu.Unlock()
 		// Calls wait for a connection instead of failing, so ask the connection too.

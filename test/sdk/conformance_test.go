@@ -72,6 +72,8 @@ var scenarios = []struct {
 	{"FollowUpWaitsForRoom", parallel, followUpWaitsForRoom, retriesRefusedCompletion},
 	{"SeveralQueues", parallel, severalQueues, sharesOneHandler},
 	{"Backlog", parallel, backlog, prefetches},
+	{"SettlementsStall", parallel, settlementsStall, prefetches},
+	{"NoResult", parallel, noResult, storesNull},
 	{"Declare", parallel, declare, omitsZeroSetting},
 	{"WorkerDeclares", parallel, workerDeclares, omitsZeroSetting},
 	{"ProducerDeclares", parallel, producerDeclares, omitsZeroSetting},

@@ -503,3 +503,7 @@ func hidesLostCheckpoint(*scenario) defect {
 func dropsTimeZone(*scenario) defect {
 	return defect{failure: "the schedule is stored", wire: each(func(r *pb.PutScheduleRequest) { r.Schedule.TimeZone = "" })}
 }
+
+func storesNull(*scenario) defect {
+	return defect{failure: "stores none", wire: each(func(r *pb.CompleteRequest) { r.Result = []byte("null") })}
+}

@@ -161,3 +161,36 @@ func tracing(s *scenario) {
 	s.completes("an untraced message completes", s.enqueue())
 	s.NotEqual(traceID, span("process", 1).TraceID, "a trace does not leak into the next handler")
 }
+
+// settlementsStall holds every settlement back until the worker has been told to stop.
+func settlementsStall(s *scenario) {
+	const concurrency = 3
+	first, openFirst := s.gate()
+	rest, openRest := s.gate()
+	ids := append(s.enqueueMany(concurrency, first), s.enqueueMany(3*concurrency, rest)...)
+	resume := s.hold(func(f frame) bool { return len(settlements(f)) > 0 })
+	d := s.connect().work(concurrency)
+	requireClaimed := func(event string, n int, rule string) {
+		s.until(rule, func() bool { return len(d.events(event, "")) >= n })
+		time.Sleep(quietPeriod)
+		claimed := len(s.deliveries())
+		s.Equal(n, claimed, rule)
+	}
+	requireClaimed("started", concurrency, "K7: a worker claims only for free slots")
+	openFirst()
+	requireClaimed("started", 2*concurrency, "K7: claims overlap with settlements")
+	openRest()
+	requireClaimed("finished", 2*concurrency, "K7: unconfirmed settlements stop the claims")
+	d.terminate()
+	time.Sleep(quietPeriod)
+	s.False(d.exited.Load(), "K7: shutdown waits for settlements")
+	resume()
+	d.awaitExit()
+	s.completes("a graceful stop loses no completion", ids[:2*concurrency]...)
+}
+
+func noResult(s *scenario) {
+	id := s.enqueue()
+	s.connect().work(1)
+	s.Empty(s.ends("the handler succeeds", "COMPLETED", id).GetResult(), "a handler without a result stores none")
+}

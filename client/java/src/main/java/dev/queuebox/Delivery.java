@@ -2,14 +2,13 @@ package dev.queuebox;
 
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.Consumer;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import org.slf4j.event.Level;
 
 /**
- * One job in a worker. It holds a slot until the handler has returned and the settlement has ended.
- * The handler, the timeout and shutdown compete to settle it, and the first one wins.
+ * One job in a worker. The handler, the timeout and shutdown compete to settle it, and the first
+ * one wins.
  */
 final class Delivery implements Runnable {
   static final long REDELIVERY_DELAY_MS = 1000;
@@ -20,7 +19,7 @@ final class Delivery implements Runnable {
   final Route<?, ?> route;
   final Lease lease;
   private final long timeoutMs;
-  private final Consumer<Delivery> onFinish;
+  private final Poller poller;
   private final AtomicBoolean decided = new AtomicBoolean();
   private final CompletableFuture<Void> settled = new CompletableFuture<>();
   private final long createTime = Threads.now();
@@ -32,17 +31,12 @@ final class Delivery implements Runnable {
   volatile Thread thread;
 
   /** The route is null if the worker has no handler for the message. */
-  Delivery(
-      QueueBox client,
-      Route<?, ?> route,
-      Lease lease,
-      long timeoutMs,
-      Consumer<Delivery> onFinish) {
+  Delivery(QueueBox client, Route<?, ?> route, Lease lease, long timeoutMs, Poller poller) {
     this.client = client;
     this.route = route;
     this.lease = lease;
     this.timeoutMs = timeoutMs;
-    this.onFinish = onFinish;
+    this.poller = poller;
   }
 
   @Override
@@ -64,9 +58,10 @@ final class Delivery implements Runnable {
           logFailure(result);
           settle(result.settlement());
         }
+        poller.overlap(this);
         settled
             .thenRun(() -> span.end(result.failure()))
-            .whenComplete((unused, error) -> onFinish.accept(this));
+            .whenComplete((unused, error) -> poller.finish(this));
       }
     }
   }
@@ -80,7 +75,7 @@ final class Delivery implements Runnable {
     if (decide()) {
       settle(release);
     }
-    settled.thenRun(() -> onFinish.accept(this));
+    settled.thenRun(() -> poller.finish(this));
   }
 
   void checkTimeout() {

@@ -6,6 +6,7 @@ import com.google.common.util.concurrent.RateLimiter;
 import dev.queuebox.v1.DeclareQueueRequest;
 import dev.queuebox.v1.ProducerServiceGrpc;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -46,6 +47,9 @@ final class Poller {
 
   /** Interrupts a claim, but not a handler that the executor runs on the poller's thread. */
   private final Signal stop = new Signal(Runnable::run);
+
+  /** The deliveries whose handlers have returned. Guarded by this. */
+  private final Set<Delivery> settling = new HashSet<>();
 
   /** Whether the executor rejected the latest job. */
   private volatile boolean rejected;
@@ -159,7 +163,7 @@ final class Poller {
     String task = lease.task();
     String name = task.isEmpty() || routes.containsKey(task) ? task : JobQueue.ANY_TASK;
     long timeoutMs = timeoutsMs.getOrDefault(name, worker.timeoutMs);
-    return new Delivery(client, routes.get(name), lease, timeoutMs, this::finish);
+    return new Delivery(client, routes.get(name), lease, timeoutMs, this);
   }
 
   private void execute(Delivery delivery) {
@@ -192,11 +196,23 @@ final class Poller {
     }
   }
 
-  private void finish(Delivery delivery) {
+  /**
+   * Frees the slot of a handler that has returned, so that the next claim overlaps with its
+   * settlement. Each unconfirmed settlement beyond the concurrency keeps a slot (K7).
+   */
+  synchronized void overlap(Delivery delivery) {
+    settling.add(delivery);
+    if (settling.size() <= Math.max(concurrency, 1)) {
+      slots.release();
+    }
+  }
+
+  synchronized void finish(Delivery delivery) {
     if (delivery.thread != null) {
       finishTime = Threads.now();
     }
-    if (deliveries.remove(delivery)) {
+    boolean freed = settling.remove(delivery) && settling.size() < Math.max(concurrency, 1);
+    if (deliveries.remove(delivery) && !freed) {
       slots.release();
     }
   }
