@@ -10,8 +10,8 @@
 //
 //	jobs, err := mail.Claim(ctx, queuebox.ClaimOptions{Wait: queuebox.WaitForever})
 //	h := jobs[0].Handle                   // renews the lease in the background
-//	err = send(h.Context(), jobs[0].Data) // the context ends if the lease is lost
-//	_, err = h.Complete(ctx)              // fails with ErrClaimLost if it was
+//	err = send(h.Context(), jobs[0].Data) // the context ends on a lost lease or a Cancel
+//	_, err = h.Complete(ctx)              // fails with ErrClaimLost after a loss
 //
 // To settle a message is to complete, retry, dead-letter or release it. A [Worker] claims and
 // settles for you, and adds concurrency, timeouts and graceful shutdown:

@@ -89,7 +89,7 @@ func (h *Handle) Complete(ctx context.Context) (Settled, error) {
 // left. The text of cause, which may be nil, is stored like a handler's error. The queue's retry
 // policy sets the delay, unless cause comes from [RetryAfter]. See [Handle.Complete] for errors.
 func (h *Handle) Retry(ctx context.Context, cause error) (Settled, error) {
-	d := decision.For(cause)
+	d := decision.ForRetry(cause)
 	return h.retry(ctx, d.Text, d.Delay)
 }
 

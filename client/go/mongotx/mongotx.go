@@ -78,9 +78,9 @@ func Complete(ctx context.Context, db *mongo.Database, h *queuebox.Handle, work 
 // dead-letters it.
 func Retry(ctx context.Context, db *mongo.Database, h *queuebox.Handle, cause error, work Work) (queuebox.Settled, error) {
 	if clienttx.IsFake(h) {
-		return settleFake(ctx, db, h, clienttx.Retry(decision.For(cause)), work)
+		return settleFake(ctx, db, h, clienttx.Retry(decision.ForRetry(cause)), work)
 	}
-	d := decision.For(cause)
+	d := decision.ForRetry(cause)
 	mark := bson.M{"mark.action": actionRetry, "mark.error": truncate(d.Text)}
 	if d.Delay != 0 {
 		mark["mark.delayMs"] = milliseconds(d.Delay)
@@ -113,6 +113,7 @@ func settleFake(ctx context.Context, db *mongo.Database, h *queuebox.Handle, m c
 var errLost = errors.New("the claim is lost")
 
 func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bson.M, work Work) (queuebox.Settled, error) {
+	ctx = clienttx.SettleContext(ctx)
 	claim, err := clienttx.Detach(h)
 	if err != nil {
 		return queuebox.Settled{}, err

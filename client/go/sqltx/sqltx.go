@@ -106,7 +106,7 @@ func CompleteWith[T FullTx](ctx context.Context, begin func(context.Context, *sq
 // message has no delivery attempts left, and CANCELLED if its cancellation was requested. See
 // [queuebox.Handle.Retry] for cause.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, cause error, work Work, opts ...Option) (queuebox.Settled, error) {
-	return optionsOf(opts).settle(ctx, db, h, clienttx.Retry(decision.For(cause)), work)
+	return optionsOf(opts).settle(ctx, db, h, clienttx.Retry(decision.ForRetry(cause)), work)
 }
 
 // DeadLetter is like [Complete] but dead-letters the message.

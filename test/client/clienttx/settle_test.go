@@ -55,6 +55,20 @@ func everySettlement(t *testing.T, w *fixture) {
 	}
 }
 
+func TestS14_CancelledHandleSettlesWithItsOwnContext(t *testing.T) {
+	onAllEngines(t, func(t *testing.T, w *fixture) {
+		t.Helper()
+		id := w.put(t)
+		h := w.claim(t, time.Minute)
+		_, err := w.client.Cancel(t.Context(), h.Message().Queue, queuebox.Target{MessageID: id})
+		require.NoError(t, err)
+		<-h.Context().Done()
+		got, err := w.settle(h.Context(), h, action{kind: "retry"}, insert(1))
+		require.NoError(t, err)
+		require.Equal(t, queuebox.OutcomeCancelled, got.Outcome)
+	})
+}
+
 func TestE12_FailedWorkKeepsClaim(t *testing.T) {
 	onAllEngines(t, workFails)
 }

@@ -5,6 +5,7 @@ package clienttx
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
@@ -57,6 +58,7 @@ func Settle(ctx context.Context, db DB, schema Schema, h *queuebox.Handle, m Mar
 	if err := schema.check(m.action); err != nil {
 		return queuebox.Settled{}, err
 	}
+	ctx = SettleContext(ctx)
 	s, err := Detach(h)
 	if err != nil {
 		return queuebox.Settled{}, err
@@ -298,4 +300,13 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	case <-ctx.Done():
 		return false
 	}
+}
+
+// SettleContext returns the context for a settlement. A cancelled message must still be settled, so
+// it ignores a cancellation of ctx that has that cause (S14).
+func SettleContext(ctx context.Context) context.Context {
+	if errors.Is(context.Cause(ctx), queuebox.ErrCancelled) {
+		return context.WithoutCancel(ctx)
+	}
+	return ctx
 }

@@ -17,6 +17,7 @@ func IsFake(h *queuebox.Handle) bool { return faketx.From(h.Context()) != nil }
 // SettleFake settles a fake handle. It calls commit to run the application's part of the
 // transaction, and then reports m to the test.
 func SettleFake(ctx context.Context, h *queuebox.Handle, m Mark, commit func(context.Context) error) (queuebox.Settled, error) {
+	ctx = SettleContext(ctx)
 	claim, err := Detach(h)
 	if err != nil {
 		return queuebox.Settled{}, err

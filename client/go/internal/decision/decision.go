@@ -91,3 +91,12 @@ func For(err error) Decision {
 	}
 	return d
 }
+
+// ForRetry interprets the cause of an explicit retry, which only a RetryAfterError can modify.
+func ForRetry(cause error) Decision {
+	d := Decision{Action: Retry, Text: errtext.Describe(cause)}
+	if retry, ok := compat.AsType[*RetryAfterError](cause); ok {
+		d.Delay = retry.Delay
+	}
+	return d
+}
