@@ -196,3 +196,19 @@ func TestT5HeartbeatEndsBeforeMaxConnectionAge(t *testing.T) {
 		require.ErrorIs(t, err, io.EOF)
 	}, func(c *Config) { c.MaxConnectionAge = 2 * time.Second })
 }
+
+func TestPingDoesNotWaitForTheDatabase(t *testing.T) {
+	withFakeClock(t, func(t *testing.T, h *harness) {
+		stalled := make(chan struct{})
+		defer close(stalled)
+		h.faults.Inject(faults.Any, faults.Fault{OnCall: func() { <-stalled }})
+		time.Sleep(2 * time.Second) // the server's reading of the database clock expires
+		began := time.Now()
+		stream, err := h.Heartbeat(h.ctx())
+		require.NoError(t, err)
+		require.NoError(t, stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1}))
+		_, err = stream.Recv()
+		require.NoError(t, err)
+		require.Less(t, time.Since(began), 500*time.Millisecond)
+	})
+}

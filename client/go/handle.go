@@ -71,8 +71,9 @@ type Handle struct {
 	// mustRenew makes confirm wait for the first renewal, without which ReleaseOnClose would not
 	// apply to the claim (T3).
 	mustRenew bool
-	// stream is the stream that took the latest renewal, or nil.
-	stream *heartbeatStream
+	// stream is the stream that took the latest renewal, or nil. See sentOn for resubscribe.
+	stream      *heartbeatStream
+	resubscribe time.Duration
 	// renewed, if not nil, is notified of each successful renewal.
 	renewed chan struct{}
 	// capped reports that renewals cannot extend the lease any further, because it already ends at

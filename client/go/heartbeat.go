@@ -17,6 +17,7 @@ type heartbeat struct {
 	releaseOnClose bool
 	// renewers returns the renewers that use this heartbeat.
 	renewers func() []*renewer
+	warning  sync.Once
 
 	mu     sync.Mutex
 	stream *heartbeatStream
@@ -70,6 +71,11 @@ func (b *heartbeat) renew(ctx context.Context, req *queueboxv1.BatchRenewRequest
 	case <-time.After(patience):
 	}
 	resp, err := b.client.worker.BatchRenew(ctx, req)
+	if err == nil && b.releaseOnClose {
+		b.warning.Do(func() {
+			b.client.logger.WarnContext(ctx, "renewed outside the Heartbeat stream; until it works, a crash leaves leases to expire", "queue", req.GetQueue())
+		})
+	}
 	return resp.GetResults(), used, err
 }
 

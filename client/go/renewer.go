@@ -224,12 +224,21 @@ func (r *renewer) renew(batch []*Handle) {
 			continue
 		}
 		r.applyResult(h, results[i], sent)
-		h.stream = stream
-		if stream != nil && stream.ended() || stream == nil && r.heartbeat.releaseOnClose {
-			h.renewAt = earlier(h.renewAt, now().Add(subscribeDelay))
-		}
+		h.sentOn(stream)
 	}
 	r.signal()
+}
+
+// sentOn records which stream, if any, took the latest renewal. Unless that stream is still open, the
+// next renewal comes early, with a backoff. The caller must hold renewer.mu.
+func (h *Handle) sentOn(stream *heartbeatStream) {
+	h.stream = stream
+	if stream != nil && !stream.ended() {
+		h.resubscribe = 0
+		return
+	}
+	h.resubscribe = min(max(2*h.resubscribe, subscribeDelay), h.lease)
+	h.renewAt = earlier(h.renewAt, now().Add(h.resubscribe))
 }
 
 // applyResult updates h from its renewal result. The caller must hold r.mu.

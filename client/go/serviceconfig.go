@@ -63,7 +63,7 @@ func connectParams() grpc.ConnectParams {
 	}
 }
 
-// keepaliveParams detects a silent host within 15 s. A default lease always has about 20 s left, so
+// keepaliveParams detects a silent host within 15 s. A renewed default lease has about 20 s left, so
 // it can still be renewed through another replica.
 func keepaliveParams() keepalive.ClientParameters {
 	return keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}

@@ -89,8 +89,8 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 		return "", wrapError("migrate", err)
 	}
 	// Start the script with the session settings, because a stored procedure keeps the SQL mode and
-	// character set of the session that created it.
-	header := sessionSettings + ";\n"
+	// character set of the session that created it. An operator may pause between statements.
+	header := sessionSettings + ";\nSET wait_timeout = DEFAULT;\n"
 	if !exists {
 		header += t.createDatabaseSQL() + ";\n"
 	}

@@ -146,7 +146,7 @@ func run[T any](ctx context.Context, q *queuebox.Queue[T], m queuebox.Message, m
 	return d.settlement, err
 }
 
-// lease is long enough to need only its first renewal, even in the virtual time of package synctest.
+// lease is long enough to need few renewals, even in the virtual time of package synctest.
 const lease = 10 * 365 * 24 * time.Hour
 
 // delivery stands in for the server. It delivers a message to the worker and records how the worker

@@ -59,7 +59,7 @@ type HeartbeatResponse struct {
 	// Draining asks the worker to open a new stream. The server ends the current stream two seconds
 	// later.
 	Draining bool
-	// Now is the database time, or zero if the database is unreachable.
+	// Now is the database time, or zero if the database is unreachable or slow.
 	Now time.Time
 }
 
@@ -229,7 +229,7 @@ func (s *session) process(ctx context.Context, req *HeartbeatRequest) (*Heartbea
 		}
 	}
 	resp := &HeartbeatResponse{Sequence: req.Sequence, Renewed: renewed, Now: renewed.Now}
-	_ = s.db.Clock.Fill(ctx, &resp.Now) // if the database is down, still respond, with a zero Now
+	s.db.Clock.FillPromptly(ctx, &resp.Now)
 	return resp, nil
 }
 
@@ -293,7 +293,7 @@ func (s *session) reconnectTimer() <-chan time.Time {
 // period is over and this stream must end.
 func (s *session) askToReconnect(ctx context.Context) <-chan time.Time {
 	resp := &HeartbeatResponse{Draining: true}
-	_ = s.db.Clock.Fill(ctx, &resp.Now) // on failure, send the response with a zero Now
+	s.db.Clock.FillPromptly(ctx, &resp.Now)
 	s.drainSignal <- resp
 	return time.After(reconnectGrace)
 }

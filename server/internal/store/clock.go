@@ -76,6 +76,14 @@ func (c *Clock) Fill(ctx context.Context, t *time.Time) error {
 	return err
 }
 
+// FillPromptly is like Fill, but leaves *t zero instead of waiting for a slow database. Clients give
+// up on a stream that takes half a second to answer a ping.
+func (c *Clock) FillPromptly(ctx context.Context, t *time.Time) {
+	ctx, cancel := context.WithTimeout(ctx, slowCall)
+	defer cancel()
+	_ = c.Fill(ctx, t)
+}
+
 // Read returns the estimated database time.
 func (c *Clock) Read(ctx context.Context) (now time.Time, err error) {
 	err = c.Fill(ctx, &now)

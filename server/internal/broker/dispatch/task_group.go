@@ -6,7 +6,7 @@ import (
 )
 
 // taskGroup counts running tasks. Unlike sync.WaitGroup, it allows the count to rise from zero
-// while another goroutine is calling wait. That happens when a worker's stream breaks during
+// while another goroutine is calling wait. That happens when a worker disconnects during
 // shutdown and Dispatcher.Unclaim starts a task to return the undelivered messages to the queue.
 type taskGroup struct {
 	mu   sync.Mutex
