@@ -57,6 +57,8 @@ type run struct {
 	answered       bool                                // whether the server has answered a request for messages
 	connectionErr  error
 
+	// handlerTime is how long the latest handler ran, in nanoseconds.
+	handlerTime atomic.Int64
 	// released counts the messages released by shutdown.
 	released atomic.Int64
 }
@@ -163,8 +165,10 @@ func (r *run) startJob(ctx context.Context, h *Handle, holdsSlot bool) {
 		}
 		defer unlock()
 		if h.confirm(r.handlerCtx) { //nolint:contextcheck // only shutdown ends the wait
+			began := now()
 			r.attempt(ctx, h, func() {
 				watch.Returned() // a slow settlement is not a stuck handler
+				r.handlerTime.Store(int64(now().Sub(began)))
 				returned = true
 				r.overlap()
 			})

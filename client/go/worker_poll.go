@@ -14,13 +14,18 @@ import (
 // minHealthyAge is how long a failed claim must have waited to count as accepted by the server.
 const minHealthyAge = 5 * time.Second
 
+// maxGatherTime limits how long a free slot waits for others; see gatherTime.
+const maxGatherTime = 5 * time.Millisecond
+
 // poll repeatedly claims one message for each free concurrency slot and starts the handlers. It
 // returns when ctx is done or a permanent error occurs.
 func (r *run) poll(ctx context.Context) error {
 	pause := retryBackoff{base: 100 * time.Millisecond, limit: 5 * time.Second}
 	var rejected rejections
+	var claimTime time.Duration // of the latest claim, if it filled its slots
+	expected := 0               // the free slots once the handlers of that claim have returned
 	for {
-		free := r.acquireSlots(ctx)
+		free := r.acquireSlots(ctx, expected, r.gatherTime(claimTime))
 		if free == 0 {
 			return nil
 		}
@@ -33,6 +38,11 @@ func (r *run) poll(ctx context.Context) error {
 			WorkerID: r.config.WorkerID,
 			MaxBytes: r.config.MaxBytes,
 		}, r)
+		claimTime = 0
+		if len(handles) == free {
+			claimTime = now().Sub(sent)
+			expected = cap(r.slots) - len(r.slots) + free
+		}
 		for range free - len(handles) {
 			<-r.slots
 		}
@@ -79,9 +89,20 @@ func (r *run) recoverClaim(ctx context.Context, req *queueboxv1.ClaimRequest) (*
 	return nil, ctx.Err()
 }
 
+// gatherTime returns how long the next claim waits for more free slots. If handlers are quicker than
+// a claim, the pool would otherwise split into parts that each wait for the claims of the others.
+func (r *run) gatherTime(claimTime time.Duration) time.Duration {
+	handlerTime := time.Duration(r.handlerTime.Load())
+	if handlerTime >= min(claimTime, maxGatherTime) {
+		return 0
+	}
+	return min(claimTime, maxGatherTime)
+}
+
 // acquireSlots waits until a concurrency slot is free, then takes all free slots, up to maxClaim.
-// It returns the number taken, or 0 if ctx is done.
-func (r *run) acquireSlots(ctx context.Context) int {
+// It waits up to gather while it has fewer than expected. It returns the number taken, or 0 if ctx is
+// done.
+func (r *run) acquireSlots(ctx context.Context, expected int, gather time.Duration) int {
 	select {
 	case <-ctx.Done():
 		return 0
@@ -91,10 +112,19 @@ func (r *run) acquireSlots(ctx context.Context) int {
 		<-r.slots
 		return 0
 	}
+	timer := time.NewTimer(gather)
+	defer timer.Stop()
 	for n := 1; n < maxClaim; n++ {
+		if len(r.slots) < cap(r.slots) { // only this goroutine takes slots
+			r.slots <- struct{}{}
+			continue
+		}
+		if n >= expected {
+			return n
+		}
 		select {
 		case r.slots <- struct{}{}:
-		default:
+		case <-timer.C:
 			return n
 		}
 	}
