@@ -344,10 +344,10 @@ type Notice struct {
 	// Claims lists messages whose claim may have been revoked or whose cancellation was requested.
 	// A notice never contains claim tokens.
 	Claims []Ref
-	// ClientTx reports that an application enqueued or settled a message in its own transaction, so
-	// [ClientTx.Ingest] or [ClientTx.Finish] has work to do. The database sends such a notice when
-	// the transaction commits, and the [TransactionNotify] statement sends one too.
-	ClientTx bool
+	// Incoming reports that an application may have enqueued a message in its own transaction, for
+	// [ClientTx.Ingest]. Marked reports the same of a settlement, for [ClientTx.Finish]. The database
+	// sends such a notice when the transaction commits, and [TransactionNotify] sends one too.
+	Incoming, Marked bool
 	// Sender, if not zero, is a random id that lets a replica recognize its own notices. A notice
 	// with a Sender is delivered even if it is otherwise empty.
 	Sender uint64

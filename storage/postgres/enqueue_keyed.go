@@ -112,8 +112,8 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 		rows []insertedRow
 		plan keyedPlan
 	)
-	reserved := s.reserve(messages, wait, len(ordering) > 0)
-	first := append(s.beginKeyed(ordering, wait), reserved.steps...)
+	reserved := s.reserve(messages)
+	first := append(s.beginKeyed(ordering, wait), reserved.steps(wait, len(ordering) > 0)...)
 	first = append(first, s.sql.Now.one(none{}, &now))
 	t, err := s.change(ctx, "enqueue", func(t *transaction) []step {
 		return append(slices.Clip(first), after(func() []step {
@@ -195,7 +195,10 @@ func newReserveArgs(messages []storage.NewMessage) reserveArgs {
 }
 
 // reservedRow is the position that enqueue_keys has allocated for a message.
-type reservedRow struct{ Ord, Position int64 }
+type reservedRow struct {
+	Ord, Position int64
+	Inserted      int // idempotency keys, in the whole batch
+}
 
 // keyOwnerRow describes the message that owns an idempotency key.
 type keyOwnerRow struct {
@@ -208,23 +211,27 @@ type keyOwnerRow struct {
 
 // reservation holds the positions allocated for a batch and the idempotency keys locked for it.
 type reservation struct {
-	steps     []step
+	// insert allocates the positions and inserts the keys that are new. lookup then locks and reads
+	// all keys, and may be skipped if allNew is set.
+	insert step
+	lookup []step
+
+	allNew    bool // insert has inserted a key for every message
 	keys      []string
 	positions []int64
 	records   map[core.Key]core.KeyOwner
 }
 
 // reserve builds the steps that allocate positions for messages and lock their idempotency keys.
-// Running the steps fills in the returned reservation. Set ordering if the transaction has locked
-// ordering keys. If ordering is set and wait is nonzero, the steps wait at most briefLockTimeout
-// for each idempotency key.
-func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, ordering bool) *reservation {
+// Running the steps fills in the returned reservation.
+func (s *Store) reserve(messages []storage.NewMessage) *reservation {
 	args := newReserveArgs(messages)
 	t := &reservation{keys: args.Keys, positions: make([]int64, len(messages))}
-	t.steps = []step{s.sql.EnqueueKeys.each(args, nil, func(row *reservedRow) error {
+	t.insert = s.sql.EnqueueKeys.each(args, nil, func(row *reservedRow) error {
 		t.positions[row.Ord-1] = row.Position
+		t.allNew = row.Inserted == len(messages)
 		return nil
-	})}
+	})
 	if !slices.ContainsFunc(args.Keys, func(key string) bool { return key != "" }) {
 		return t
 	}
@@ -239,11 +246,18 @@ func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, or
 		}
 		return nil
 	})
-	t.steps = append(t.steps, s.sql.EnqueueKeysLock.exec(args.idempotencyKeysArgs), read)
-	if ordering {
-		t.steps = withBriefLockTimeout(wait, t.steps)
-	}
+	t.lookup = []step{s.sql.EnqueueKeysLock.exec(args.idempotencyKeysArgs), read}
 	return t
+}
+
+// steps returns all of the reservation's steps. Set ordering if the transaction has locked ordering
+// keys. The steps then wait at most briefLockTimeout for each idempotency key, unless wait is zero.
+func (r *reservation) steps(wait storage.LockWait, ordering bool) []step {
+	steps := append([]step{r.insert}, r.lookup...)
+	if ordering && len(r.lookup) > 0 {
+		return withBriefLockTimeout(wait, steps)
+	}
+	return steps
 }
 
 // insertKeyed returns the steps that reassign expired idempotency keys and insert the plan's new
@@ -284,6 +298,9 @@ type reassignArgs struct {
 func planKeyed(messages []storage.NewMessage, reserved *reservation, now time.Time) (p keyedPlan) {
 	p.now = now
 	p.EnqueuePlan = core.PlanEnqueue(messages, func(i int, k core.Key) core.KeyOwner {
+		if reserved.allNew {
+			return core.KeyOwner{}
+		}
 		owner, found := reserved.records[k]
 		switch {
 		case !found:

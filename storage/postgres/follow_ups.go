@@ -33,7 +33,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		ordering = orderingKeys(it.FollowUps)
 		first    = s.lockCompletion(it.Ref, ordering, wait)
 		promotes = len(first) > 0
-		reserved = s.reserve(it.FollowUps, wait, promotes)
+		reserved = s.reserve(it.FollowUps)
 		plan     keyedPlan
 		rows     []insertedRow
 	)
@@ -42,7 +42,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 	if !promotes {
 		first = setLockTimeout(wait)
 	}
-	first = append(first, reserved.steps...)
+	first = append(first, reserved.steps(wait, promotes)...)
 	first = append(first, settleStep(&s.sql.Settle, []storage.Settlement{*it}, &out))
 	t, err := s.change(ctx, "settle", func(t *transaction) []step {
 		return append(slices.Clip(first), after(func() []step {

@@ -18,8 +18,8 @@ func (s *Store) Import(ctx context.Context, p storage.ImportParams) (storage.Enq
 	ordering := orderingKeys(messages)
 	err := retryKeyed(ctx, "import", len(ordering) > 0, 0, func(wait storage.LockWait) (again bool, err error) {
 		var now time.Time
-		reserved := s.reserve(messages, wait, len(ordering) > 0)
-		first := slices.Concat(s.beginKeyed(ordering, wait), reserved.steps, []step{s.sql.Now.one(none{}, &now)})
+		reserved := s.reserve(messages)
+		first := slices.Concat(s.beginKeyed(ordering, wait), reserved.steps(wait, len(ordering) > 0), []step{s.sql.Now.one(none{}, &now)})
 		_, err = s.change(ctx, "import", func(t *transaction) []step {
 			return append(slices.Clip(first), after(func() []step {
 				plan = planKeyed(messages, reserved, now)

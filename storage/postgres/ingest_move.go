@@ -85,15 +85,26 @@ func (in *ingestion) lock(batch []storage.Incoming) []step {
 	return append(in.beginKeyed(orderingKeys(all), clientKeyTimeout), lock.andThen(in.reserveKeys))
 }
 
-// reserveKeys waits only briefly for a locked idempotency key. A long wait would delay the rest of
-// the batch and any transaction that needs its ordering keys (E6).
+// ordered reports whether the rows have ordering keys. Either all of them do, or none.
+func (in *ingestion) ordered() bool { return in.rows[0].OrderingKey != "" }
+
+// reserveKeys returns the steps that reserve the idempotency keys and then store the rows. While it
+// holds ordering keys, it waits only briefly, because other transactions may need them (E6).
 func (in *ingestion) reserveKeys() []step {
 	if len(in.rows) == 0 {
 		return rollback()
 	}
-	reserved := in.reserve(in.messages, 0, false)
-	store := after(func() []step { return in.store(reserved) })
-	return slices.Concat(setLockTimeout(briefLockTimeout), reserved.steps, []step{store})
+	reserved := in.reserve(in.messages)
+	insert := reserved.insert.andThen(func() []step {
+		if reserved.allNew {
+			return in.store(reserved)
+		}
+		return append(reserved.lookup, after(func() []step { return in.store(reserved) }))
+	})
+	if in.ordered() {
+		return append(setLockTimeout(briefLockTimeout), insert)
+	}
+	return []step{insert}
 }
 
 type ingestArgs struct {
@@ -137,14 +148,17 @@ func (in *ingestion) store(reserved *reservation) []step {
 		}
 		return nil
 	})
-	steps := append(setLockTimeout(clientKeyTimeout), in.reassignKeys(&plan)...)
+	var steps []step
+	if in.ordered() {
+		steps = setLockTimeout(clientKeyTimeout)
+	}
+	steps = append(steps, in.reassignKeys(&plan)...)
 	steps = append(steps, in.blockQueueDeletion(args.QueueIDs), ingest.onScanned(in.note))
 	steps = append(steps, in.cancelInheritedRows()...)
-	ordered := in.rows[0].OrderingKey != ""
-	if ordered {
+	if in.ordered() {
 		steps = slices.Concat(steps, in.replace(), []step{in.promote()})
 	}
-	return append(steps, in.finishIf(ordered || changesCounts(in.messages))...)
+	return append(steps, in.finishIf(in.ordered() || changesCounts(in.messages))...)
 }
 
 // decide chooses the disposition of each row, and counts the rows in the result.

@@ -17,7 +17,9 @@ import (
 )
 
 const (
-	// clientTxPayload is the notification that client transactions send (E12).
+	// Client transactions send incomingPayload for an enqueue, and clientTxPayload for a settlement,
+	// which may have follow-ups (E12).
+	incomingPayload = "incoming"
 	clientTxPayload = "client_tx"
 	// maxNotify keeps a NOTIFY payload below PostgreSQL's limit of 8000 bytes.
 	maxNotify = 7900
@@ -139,8 +141,9 @@ func payloads(n storage.Notice) []string {
 func parseNotice(payload string) storage.Notice {
 	var n storage.Notice
 	for entry := range strings.SplitSeq(payload, ",") {
-		if entry == clientTxPayload {
-			n.ClientTx = true
+		if entry == incomingPayload || entry == clientTxPayload {
+			n.Incoming = true
+			n.Marked = n.Marked || entry == clientTxPayload
 			continue
 		}
 		if claim, ok := strings.CutPrefix(entry, "c"); ok {
@@ -296,7 +299,7 @@ func (s *Store) awaitNotification(ctx context.Context, conn *pgx.Conn, onNotice 
 	n, err := conn.WaitForNotification(wait)
 	if err == nil {
 		notice := parseNotice(n.Payload)
-		if len(notice.Queues) > 0 || len(notice.Claims) > 0 || notice.ClientTx || notice.Sender != 0 {
+		if len(notice.Queues) > 0 || len(notice.Claims) > 0 || notice.Incoming || notice.Sender != 0 {
 			onNotice(notice)
 		}
 		return nil

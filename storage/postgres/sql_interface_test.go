@@ -181,7 +181,7 @@ func TestE12CommitWakesReplicas(t *testing.T) {
 	d.exec(t, "NOTIFY queuebox, 'first'")
 	d.exec(t, enqueue+enqueue)
 	d.exec(t, "NOTIFY queuebox, 'last'")
-	for _, want := range []string{"first", "client_tx", "last"} {
+	for _, want := range []string{"first", "incoming", "last"} {
 		n, err := listener.WaitForNotification(ctx)
 		require.NoError(t, err)
 		require.Equal(t, want, n.Payload)

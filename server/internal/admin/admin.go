@@ -57,7 +57,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *
 		catalog:    cat,
 		broker:     b,
 		recorder:   rec,
-		wakeIngest: b.Jobs.WakeClientTx,
+		wakeIngest: b.Jobs.WakeIngest,
 	}
 }
 

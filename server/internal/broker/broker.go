@@ -122,7 +122,8 @@ func (b *Broker) newDispatcher() *dispatch.Dispatcher {
 		OnMemberExpired:  func() { b.Jobs.WakeSweep() },
 		OnClaimed:        b.recorder.Claimed,
 		OnRequeued:       b.recorder.Requeued,
-		ClientTx:         func() { b.Jobs.WakeClientTx() },
+		OnIncoming:       func() { b.Jobs.WakeIngest() },
+		OnMarked:         func() { b.Jobs.WakeFinish() },
 		BeforeClaim:      b.cfg.BeforeClaim,
 		Allowance:        b.access.WaiterAllowance,
 		Refused:          b.access.OverShare,
@@ -255,7 +256,7 @@ func (b *Broker) Announce(queueID int64, began, now time.Time) {
 // its refused messages.
 func (b *Broker) QueueCreated(name string) {
 	b.dispatch.WakeName(name)
-	b.Jobs.WakeClientTx()
+	b.Jobs.WakeIngest()
 }
 
 // QueueChanged makes the claim requests that wait for a queue, on all replicas, look at it again.

@@ -470,13 +470,14 @@ CREATE INDEX shared_record_written ON queuebox.shared_record (kind, write_time);
 -- Wakes the replicas when a transaction that enqueued or settled a message commits. Transactions
 -- that send a notification commit one at a time, so only the holder of an advisory lock sends one.
 -- The others are committing at the same moment, and a replica that wakes polls again shortly.
+-- The trigger's arguments are the notification's payload and the lock.
 -- +goose StatementBegin
 CREATE FUNCTION queuebox.wake() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coalesce(lower(current_setting('queuebox.notify', true)), '') NOT IN ('off', 'false', 'no', '0')
-        AND pg_try_advisory_xact_lock(7420742074207425) THEN
-        PERFORM pg_notify('queuebox', 'client_tx');
+        AND pg_try_advisory_xact_lock(TG_ARGV[1]::bigint) THEN
+        PERFORM pg_notify('queuebox', TG_ARGV[0]);
     END IF;
     RETURN NULL;
 END
@@ -484,9 +485,9 @@ $$;
 REVOKE EXECUTE ON FUNCTION queuebox.wake FROM PUBLIC;
 -- +goose StatementEnd
 CREATE CONSTRAINT TRIGGER incoming_wake AFTER INSERT ON queuebox.incoming
-    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION queuebox.wake();
+    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION queuebox.wake('incoming', '7420742074207426');
 CREATE CONSTRAINT TRIGGER marked_wake AFTER INSERT ON queuebox.marked
-    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION queuebox.wake();
+    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION queuebox.wake('client_tx', '7420742074207425');
 
 -- Checks that an argument is a JSON object of strings within the limits. Returns an upper bound on
 -- its size in a response (C13).
@@ -614,29 +615,39 @@ BEGIN
         WHEN octet_length(ordering_key) > 255 THEN 'ordering_key_too_long: at most 255 bytes are allowed'
         WHEN priority NOT BETWEEN -2147483648 AND 2147483647 THEN 'priority_out_of_range: pass a 32-bit integer'
         WHEN max_attempts NOT BETWEEN 0 AND 2147483647 THEN 'max_attempts_out_of_range: pass 0 to 2147483647'
-        WHEN delay_ms NOT BETWEEN 0 AND 315360000000 THEN 'delay_out_of_range: delay_ms must be between 0 and 10 years'
-        WHEN delay_ms IS NOT NULL AND available_time IS NOT NULL THEN 'delay_and_available_time: set only one of delay_ms and available_time'
-        WHEN available_time NOT BETWEEN '1970-01-01 00:00:00+00' AND '2200-01-01 00:00:00+00'
-            THEN 'available_time_out_of_range: pass a time between 1970 and 2200'
-        WHEN expire_time NOT BETWEEN '1970-01-01 00:00:00+00' AND '2200-01-01 00:00:00+00'
-            THEN 'expire_time_out_of_range: pass a time between 1970 and 2200'
         WHEN octet_length(group_key) > 255 THEN 'group_key_too_long: at most 255 bytes are allowed'
         WHEN ascii(ordering_key) = 29 THEN 'ordering_key_is_reserved: the key must not start with U+001D'
-        WHEN batch_queue IS NOT NULL AND batch_key IS NULL THEN 'batch_queue_without_batch_key: set batch_key too'
-        WHEN batch_queue COLLATE "C" ~ '^[[:space:]]|[[:space:]]$'
-            THEN 'batch_queue_has_whitespace: the name must not start or end with whitespace'
-        WHEN after_batch IS NOT NULL AND ordering_key <> '' THEN 'after_batch_and_ordering_key: set only one of after_batch and ordering_key'
-        WHEN after_batch IS NOT NULL AND expire_time IS NOT NULL THEN 'after_batch_and_expire_time: set only one of after_batch and expire_time'
-        WHEN after_batch = batch_key COLLATE "C" AND coalesce(batch_queue, queue) = queue COLLATE "C"
-            THEN 'after_batch_is_own_batch: a callback cannot be a member of the batch that it waits for'
-        WHEN require_success AND after_batch IS NULL THEN 'require_success_without_after_batch: set after_batch too'
-        WHEN replace_pending AND coalesce(ordering_key, '') = '' THEN 'replace_pending_without_ordering_key: set ordering_key too'
-        WHEN replace_pending AND batch_key IS NOT NULL AND batch_inherited IS NOT TRUE
-            THEN 'batch_key_and_replace_pending: a debounced message cannot be a member of a batch'
-        WHEN max_delay_ms <> 0 AND replace_pending IS NOT TRUE THEN 'max_delay_without_replace_pending: set replace_pending too'
-        WHEN max_delay_ms <> 0 AND max_delay_ms NOT BETWEEN coalesce(delay_ms, 0) AND 315360000000
-            THEN 'max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years'
     END);
+    -- PL/pgSQL prepares each expression that it reaches once per transaction, so the checks of rare
+    -- arguments are separate.
+    IF num_nonnulls(delay_ms, available_time, expire_time) > 0 THEN
+        problem := coalesce(problem, CASE
+            WHEN delay_ms NOT BETWEEN 0 AND 315360000000 THEN 'delay_out_of_range: delay_ms must be between 0 and 10 years'
+            WHEN delay_ms IS NOT NULL AND available_time IS NOT NULL THEN 'delay_and_available_time: set only one of delay_ms and available_time'
+            WHEN available_time NOT BETWEEN '1970-01-01 00:00:00+00' AND '2200-01-01 00:00:00+00'
+                THEN 'available_time_out_of_range: pass a time between 1970 and 2200'
+            WHEN expire_time NOT BETWEEN '1970-01-01 00:00:00+00' AND '2200-01-01 00:00:00+00'
+                THEN 'expire_time_out_of_range: pass a time between 1970 and 2200'
+        END);
+    END IF;
+    IF options IS NOT NULL THEN
+        problem := coalesce(problem, CASE
+            WHEN batch_queue IS NOT NULL AND batch_key IS NULL THEN 'batch_queue_without_batch_key: set batch_key too'
+            WHEN batch_queue COLLATE "C" ~ '^[[:space:]]|[[:space:]]$'
+                THEN 'batch_queue_has_whitespace: the name must not start or end with whitespace'
+            WHEN after_batch IS NOT NULL AND ordering_key <> '' THEN 'after_batch_and_ordering_key: set only one of after_batch and ordering_key'
+            WHEN after_batch IS NOT NULL AND expire_time IS NOT NULL THEN 'after_batch_and_expire_time: set only one of after_batch and expire_time'
+            WHEN after_batch = batch_key COLLATE "C" AND coalesce(batch_queue, queue) = queue COLLATE "C"
+                THEN 'after_batch_is_own_batch: a callback cannot be a member of the batch that it waits for'
+            WHEN require_success AND after_batch IS NULL THEN 'require_success_without_after_batch: set after_batch too'
+            WHEN replace_pending AND coalesce(ordering_key, '') = '' THEN 'replace_pending_without_ordering_key: set ordering_key too'
+            WHEN replace_pending AND batch_key IS NOT NULL AND batch_inherited IS NOT TRUE
+                THEN 'batch_key_and_replace_pending: a debounced message cannot be a member of a batch'
+            WHEN max_delay_ms <> 0 AND replace_pending IS NOT TRUE THEN 'max_delay_without_replace_pending: set replace_pending too'
+            WHEN max_delay_ms <> 0 AND max_delay_ms NOT BETWEEN coalesce(delay_ms, 0) AND 315360000000
+                THEN 'max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years'
+        END);
+    END IF;
     IF problem IS NOT NULL THEN
         RAISE invalid_parameter_value USING MESSAGE = 'queuebox: ' || problem;
     END IF;

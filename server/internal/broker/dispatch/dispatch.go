@@ -102,9 +102,9 @@ type Config struct {
 	OnClaimed func(queue string, ms []storage.Claimed, now time.Time)
 	// OnRequeued, if set, receives a scan's [storage.ClaimResult.Requeued], unless it is empty.
 	OnRequeued func(queueID int64, positions []int64)
-	// ClientTx, if set, is called when a notification reports that an application has enqueued or
-	// settled messages in its own database transaction (E12). It must not block.
-	ClientTx func()
+	// OnIncoming and OnMarked, if set, are called when a notification reports that an application has
+	// enqueued or settled messages in its own database transaction (E12). They must not block.
+	OnIncoming, OnMarked func()
 	// PollInterval is the maximum time between scans of a queue with waiters.
 	PollInterval time.Duration
 	// MaxWait caps Request.Wait.

@@ -88,8 +88,11 @@ func (d *Dispatcher) receive(n storage.Notice) {
 	if d.cfg.OnClaimsChanged != nil && len(n.Claims) > 0 {
 		d.cfg.OnClaimsChanged(n.Claims)
 	}
-	if d.cfg.ClientTx != nil && n.ClientTx {
-		d.cfg.ClientTx()
+	if d.cfg.OnIncoming != nil && n.Incoming {
+		d.cfg.OnIncoming()
+	}
+	if d.cfg.OnMarked != nil && n.Marked {
+		d.cfg.OnMarked()
 	}
 }
 

@@ -69,7 +69,7 @@ func TestE12IngestPollsEverySecond(t *testing.T) {
 
 		began := time.Now()
 		s.put(5, 0)
-		o.WakeClientTx()
+		o.WakeIngest()
 		synctest.Wait()
 		polls, left := s.polls()
 		require.Zero(t, left, "all rows are ingested without a pause")

@@ -146,12 +146,12 @@ func (r *Runner) Add(name string, interval time.Duration, page func(context.Cont
 // called before Run. It breaks the contract's time bounds, and is meant for tests that simulate hours.
 func (r *Runner) SetIdlePause(d time.Duration) { r.idlePause = d }
 
-// WakeClientTx wakes the jobs that process enqueues and settlements from client transactions (the
-// database transactions of applications). It does not block.
-func (r *Runner) WakeClientTx() {
-	signal(r.wakeIngest)
-	signal(r.wakeFinish)
-}
+// WakeIngest wakes the job that processes the enqueues of client transactions (the database
+// transactions of applications). It does not block.
+func (r *Runner) WakeIngest() { signal(r.wakeIngest) }
+
+// WakeFinish wakes the job that processes their settlements. It does not block.
+func (r *Runner) WakeFinish() { signal(r.wakeFinish) }
 
 // WakeDeleted wakes the job that removes the rows of deleted queues. It does not block.
 func (r *Runner) WakeDeleted() { signal(r.wakeDeleted) }

@@ -70,7 +70,8 @@ func TestD18SweepReplacesEmptyPolls(t *testing.T) {
 		s.during(time.Minute)
 		require.Equal(t, map[storeop.Op]int{storeop.Sweep: 71, storeop.CorrectTimes: 1, storeop.Retain: 2, storeop.Maintain: 1, storeop.ClearDeleted: 1}, s.during(time.Minute))
 
-		r.WakeClientTx()
+		r.WakeIngest()
+		r.WakeFinish()
 		require.Subset(t, s.during(0), map[storeop.Op]int{storeop.Ingest: 1, storeop.Finish: 1})
 		require.Subset(t, s.during(time.Second), map[storeop.Op]int{storeop.Ingest: 4, storeop.Finish: 4}, "polls that follow a notification")
 	})
