@@ -8,6 +8,7 @@ import (
 	"embed"
 	"encoding/hex"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/queuebox/queuebox/storage/internal/schema"
@@ -120,16 +121,26 @@ func planMigration(ctx context.Context, conn *sql.Conn, c Config, exists bool) (
 	return expected.Plan(ctx, sqlrows.Query(conn, checkError), state)
 }
 
+// dropAndCreate matches the start of the two statements with which a migration defines a procedure.
+var dropAndCreate = regexp.MustCompile(`DROP PROCEDURE IF EXISTS \w+;\s+(-- \+goose StatementBegin\s+)CREATE PROCEDURE`)
+
 // loadSchema returns the schema that this build requires (D7).
 func loadSchema(server serverInfo, c Config) (*schema.Schema, error) {
 	catalog := checkSQL("catalog")
 	if server.proceduresHidden {
 		catalog += " UNION ALL SELECT 'hidden procedure'"
 	}
+	placeholders := strings.NewReplacer("{{bytes}}", server.collation(), "{{utc}}", cmp.Or(c.TestProcedureClock, procedureClockExpr))
 	return schema.Load(schemaFiles, schema.Dialect{
 		Catalog: catalog, Columns: checkSQL("columns"),
 		Counters: checkCounters,
-		Rewrite:  strings.NewReplacer("{{bytes}}", server.collation(), "{{utc}}", cmp.Or(c.TestProcedureClock, procedureClockExpr)).Replace,
+		Rewrite: func(text string) string {
+			if server.mariadb {
+				// Unlike MySQL, MariaDB can replace a procedure without failing concurrent calls.
+				text = dropAndCreate.ReplaceAllString(text, "${1}CREATE OR REPLACE PROCEDURE")
+			}
+			return placeholders.Replace(text)
+		},
 	})
 }
 

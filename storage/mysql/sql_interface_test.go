@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/url"
 	"os"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -173,13 +172,10 @@ func TestE12ProceduresIgnoreSessionSettings(t *testing.T) {
 func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
 	page, err := os.ReadFile("../../docs/reference/sql.md")
 	require.NoError(t, err)
-	var documented []string
-	for _, m := range regexp.MustCompile(`GRANT EXECUTE ON PROCEDURE queuebox\.(\w+) TO worker`).FindAllSubmatch(page, -1) {
-		documented = append(documented, "GRANT EXECUTE ON PROCEDURE @."+string(m[1])+" TO %")
-	}
+	require.Contains(t, string(page), "GRANT EXECUTE ON queuebox.* TO worker")
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
-	u, err := url.Parse(createAccount(t, d.url, documented...))
+	u, err := url.Parse(createAccount(t, d.url, "GRANT EXECUTE ON @.* TO %"))
 	require.NoError(t, err)
 	c := testdb.MySQLConfig(u)
 	c.DBName = ""
@@ -213,7 +209,7 @@ func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, done.Finished, 4)
 
-	denied := []string{"UPDATE @.message SET state = 0", "INSERT INTO @.incoming () VALUES ()", "CALL @.queuebox_take('q', 'w', 1000)"}
+	denied := []string{"UPDATE @.message SET state = 0", "INSERT INTO @.incoming () VALUES ()"}
 	for _, table := range d.lines(t, "SELECT table_name FROM information_schema.tables WHERE table_schema = ?", d.name) {
 		denied = append(denied, "SELECT 1 FROM @."+table)
 	}

@@ -128,8 +128,9 @@ CREATE TABLE IF NOT EXISTS message (
     wait_rank         BIGINT GENERATED ALWAYS AS (CASE
         WHEN group_key IS NULL THEN NULL WHEN waits_for = 1 THEN neg_priority WHEN waits_for = 0 THEN state <> 0 ELSE 0 END) STORED,
     wait_time         DATETIME(6) GENERATED ALWAYS AS (CASE WHEN waits_for IN (1, 2) THEN ready_time END) STORED,
-    -- key_id if this message is the head of its ordering key, otherwise NULL.
-    head_of           BIGINT GENERATED ALWAYS AS (CASE WHEN stage < 2 OR waits_for < 3 THEN key_id END) VIRTUAL,
+    -- key_id if this message is the head of its ordering key, otherwise NULL. If it were VIRTUAL,
+    -- MariaDB would rebuild the table to add a column.
+    head_of           BIGINT GENERATED ALWAYS AS (CASE WHEN stage < 2 OR waits_for < 3 THEN key_id END) STORED,
     token             BINARY(16),
     lease_us          BIGINT,
     attempt           INT NOT NULL DEFAULT 0,
@@ -764,9 +765,9 @@ END
 -- Appends a message to the incoming table and returns its reference, the idempotency key. A replica
 -- moves the message to the message table after the commit. The procedure does not look at the
 -- queue, so it takes no lock.
-DROP PROCEDURE IF EXISTS queuebox_enqueue;
+DROP PROCEDURE IF EXISTS queuebox_append;
 -- +goose StatementBegin
-CREATE PROCEDURE queuebox_enqueue(
+CREATE PROCEDURE queuebox_append(
     IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_payload LONGBLOB,
     IN p_options LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
@@ -925,6 +926,21 @@ BEGIN
         v_content_type, v_ordering_key, v_group_key, v_batch_queue, v_batch_key, v_key, v_attributes, v_metadata, v_flow, p_payload);
     DO LAST_INSERT_ID(v_last_insert_id);
     SET o_reference = v_key;
+END
+-- +goose StatementEnd
+
+-- A later migration must change queuebox_append instead of this procedure. Dropping a procedure
+-- revokes the grants on it, and accounts that only enqueue have no other.
+DROP PROCEDURE IF EXISTS queuebox_enqueue;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_enqueue(
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_payload LONGBLOB,
+    IN p_options LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    OUT o_reference VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}})
+    MODIFIES SQL DATA SQL SECURITY DEFINER
+BEGIN
+    CALL queuebox_append(p_queue, p_payload, p_options, o_reference);
 END
 -- +goose StatementEnd
 
