@@ -6,6 +6,7 @@ import (
 	"embed"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/queuebox/queuebox/storage/internal/schema"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
@@ -40,14 +41,14 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	}
 	from, to, err = schema.Migrate(ctx, c.Log(),
 		func(err error) bool { return hasError(err, errLockTimeout, errDeadlock) },
-		func() (schema.Plan, error) { return migrateStep(ctx, t, c.OnRestore) })
+		func() (schema.Plan, error) { return migrateStep(ctx, t, c) })
 	if err != nil {
 		return 0, 0, wrapError("migrate", err)
 	}
 	return from, to, nil
 }
 
-func migrateStep(ctx context.Context, t target, onRestore func(string)) (p schema.Plan, err error) {
+func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err error) {
 	db := t.pool(migrateSession)
 	defer func() { err = errors.Join(err, db.Close()) }()
 	if _, err := readServerInfo(ctx, db); err != nil {
@@ -66,12 +67,12 @@ func migrateStep(ctx context.Context, t target, onRestore func(string)) (p schem
 	if err != nil {
 		return p, err
 	}
-	tx, err := conn.BeginTx(ctx, nil)
-	if err != nil {
-		return p, err
+	for _, step := range p.Steps() {
+		if err := step.RunInTransaction(ctx, conn, c.OnRestore); err != nil {
+			return p, err
+		}
 	}
-	defer func() { _ = tx.Rollback() }()
-	return p, p.RunStep(ctx, tx, onRestore)
+	return p, nil
 }
 
 // MigrationSQL returns the statements that Migrate would run, as a script for sqlcmd. It changes
@@ -90,8 +91,12 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	if err != nil {
 		return "", wrapError("migrate", err)
 	}
-	// Filtered indexes need QUOTED_IDENTIFIER, which sqlcmd turns off by default.
-	return p.Script("SET QUOTED_IDENTIFIER ON; "+migrateSession+"\nBEGIN TRANSACTION;\nGO", ";\nGO", "COMMIT;\nGO"), nil
+	var script strings.Builder
+	for _, step := range p.Steps() {
+		// Filtered indexes need QUOTED_IDENTIFIER, which sqlcmd turns off by default.
+		script.WriteString(step.Script("SET QUOTED_IDENTIFIER ON; "+migrateSession+"\nBEGIN TRANSACTION;\nGO", ";\nGO", "COMMIT;\nGO"))
+	}
+	return script.String(), nil
 }
 
 // migrationLock returns the name of the application lock that serializes Migrate. The lock belongs

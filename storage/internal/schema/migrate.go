@@ -2,15 +2,11 @@ package schema
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/retry"
 )
-
-// errUnfinished means that [Plan.RunStep] committed only a part of its plan.
-var errUnfinished = errors.New("the migration has more steps")
 
 // Migrate calls step until the database is up to date, and returns the old and new versions. Each
 // call of step must make a new plan and run it.
@@ -26,7 +22,7 @@ func Migrate(ctx context.Context, log *slog.Logger, lockFailed func(error) bool,
 			if to == 0 {
 				from, to = p.From, p.To
 			}
-			more = errors.Is(err, errUnfinished) || err == nil && p.Upgrades()
+			more = err == nil && p.Upgrades()
 		}
 		if err == nil || !lockFailed(err) {
 			break

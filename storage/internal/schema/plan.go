@@ -1,7 +1,6 @@
 package schema
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
@@ -111,16 +110,24 @@ func (p *Plan) Run(ctx context.Context, conn Execer, onRestore func(object strin
 	return nil
 }
 
-// RunStep is like [Plan.Run], for use with [Migrate]. When it upgrades an existing schema, it
-// commits after adding one column and returns errUnfinished. Adding several columns in one
-// transaction would lock several tables and could deadlock with running replicas.
-func (p *Plan) RunStep(ctx context.Context, tx *sql.Tx, onRestore func(object string)) error {
-	i := slices.IndexFunc(p.Statements, func(s string) bool { return created(s).Kind == "column" })
-	if p.From == 0 || i < 0 {
-		return p.Run(ctx, tx, onRestore)
+// RunInTransaction is like [Plan.Run], in a new transaction.
+func (p *Plan) RunInTransaction(ctx context.Context, conn *sql.Conn, onRestore func(object string)) error {
+	tx, err := conn.BeginTx(ctx, nil)
+	if err != nil {
+		return err
 	}
-	step := Plan{Statements: p.Statements[:i+1]}
-	return cmp.Or(step.Run(ctx, tx, nil), errUnfinished)
+	defer func() { _ = tx.Rollback() }()
+	return p.Run(ctx, tx, onRestore)
+}
+
+// Steps divides the plan into the parts that must commit separately. An upgrade has one for each
+// statement: a transaction that locked several tables could deadlock with running replicas. Any
+// other plan is a single step.
+func (p *Plan) Steps() []Plan {
+	if !p.Upgrades() {
+		return []Plan{*p}
+	}
+	return core.Map(p.Statements, func(statement string) Plan { return Plan{Statements: []string{statement}} })
 }
 
 // Script returns the plan as input for a command-line client, or "" if the plan is empty. It writes
