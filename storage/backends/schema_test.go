@@ -356,3 +356,18 @@ func TestMigrate_RefusesUnusablePostgresSchema(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 }
+
+// D7: renaming a table keeps the number of objects, so a failed statement must prompt the comparison.
+func TestReady_ComparesNamesAfterAnError(t *testing.T) {
+	for table, create := range map[string]func(testing.TB) string{"queuebox.queue": testdb.Postgres, "queue": testdb.MySQL} {
+		t.Run(table, func(t *testing.T) {
+			db := create(t)
+			s := mustOpenMigrated(t, db)
+			require.NoError(t, s.Ready(t.Context()))
+			runSQL(t, db, "ALTER TABLE "+table+" RENAME TO renamed")
+			_, err := s.GetQueue(t.Context(), "q")
+			require.Error(t, err)
+			requireMissing(t, s.Ready(t.Context()), "table queue")
+		})
+	}
+}

@@ -56,6 +56,8 @@ func (d *database) respond(r faketds.Request) faketds.Response {
 		text, _ := schemaFiles.ReadFile("migrations/00001_schema.sql")
 		sum := cmp.Or(d.checksum, schema.Checksum(string(text)))
 		return rows([]string{"version_id", "checksum"}, []any{int64(0), sum}, []any{min(d.version, 1), sum}, []any{d.version, sum})
+	case strings.Contains(r.Text, "MIN(c.name)"):
+		return rows([]string{"count"}, []any{int64(0)}) // makes the store read the names
 	case isSchemaCheck(r) && d.ours == 0 && d.others > 0:
 		return rows([]string{"name"}, []any{"table customer"})
 	case isSchemaCheck(r) && d.ours > 0:

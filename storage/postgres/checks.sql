@@ -39,7 +39,7 @@ WITH member AS MATERIALIZED (
     SELECT c.oid, c.relname, c.relkind FROM member m JOIN pg_class c ON c.oid = m.objid
     WHERE m.classid = 'pg_class'::regclass
 )
-SELECT CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'table ' END || relname FROM relation
+SELECT CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'table ' END || relname AS name FROM relation
 UNION ALL
 SELECT CASE WHEN i.indisprimary THEN 'primary key of ' || r.relname ELSE 'index ' || c.relname END
 FROM relation r JOIN pg_index i ON i.indrelid = r.oid JOIN pg_class c ON c.oid = i.indexrelid

@@ -70,7 +70,8 @@ type Store struct {
 	ingestTurns core.IngestTurns
 	finishTurns core.Turns[int64]
 
-	expected *schema.Schema
+	expected      *schema.Schema
+	schemaMonitor schema.Monitor
 
 	keyUse  keyUse
 	dueKeys core.DueKeys
@@ -222,14 +223,14 @@ func (s *Store) Ready(ctx context.Context) error {
 		readOnly, noStandby, waiting bool
 		id                           string
 		previous, position           int64
-		objects                      map[string]bool
+		objects                      int64
 	)
 	g := s.generation.Load()
 	if g != nil {
 		previous = g.position.Load()
 	}
-	sql := fmt.Sprintf("SELECT w.*, g.*, (SELECT json_object_agg(name, true) FROM (%s) c (name)) FROM (%s) w, (%s) g",
-		s.expected.CheckQuery(), s.sql.Writable.sql, s.schema.Rewrite(checkSQL("generation")))
+	sql := fmt.Sprintf("SELECT w.*, g.*, (%s) FROM (%s) w, (%s) g",
+		s.expected.CountQuery(), s.sql.Writable.sql, s.schema.Rewrite(checkSQL("generation")))
 	err := s.read(ctx, "ready", step{sql: sql, scan: scanOne(func(r pgx.Rows) error {
 		return r.Scan(&readOnly, &noStandby, &waiting, &id, &position, &objects)
 	})})
@@ -238,11 +239,17 @@ func (s *Store) Ready(ctx context.Context) error {
 		return err
 	case readOnly || noStandby || err == nil && !s.standbyAnswers(ctx, waiting):
 		return s.unwritable(readOnly)
-	case err != nil || !s.expected.Complete(objects):
-		if err := cmp.Or(s.expected.Verify(ctx, s.query), err); err != nil {
-			return err
-		}
-	case g != nil && id == g.id && position >= previous:
+	case err != nil:
+		return cmp.Or(s.expected.Verify(ctx, s.query), err)
+	}
+	replaced := g == nil || id != g.id || position < previous
+	if replaced {
+		s.schemaMonitor.Reset()
+	}
+	if err := s.schemaMonitor.Check(ctx, s.expected, s.query, objects); err != nil {
+		return err
+	}
+	if !replaced {
 		g.position.Store(position)
 		return nil
 	}

@@ -216,6 +216,9 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 		}
 		return core.Final
 	})
+	if code(err) != "" {
+		s.schemaMonitor.Reset()
+	}
 	return classify(op, err, write)
 }
 

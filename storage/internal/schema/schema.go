@@ -12,7 +12,6 @@ package schema
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -38,8 +37,8 @@ type Dialect struct {
 	// Prefix qualifies a table name, as in "queuebox.". It may be empty.
 	Prefix string
 	// Catalog is a query that lists the existing objects, except columns and rows, in the format of
-	// [Object.String]. It returns the row "hidden procedure" if the database user lacks the
-	// privilege to list procedures.
+	// [Object.String], as the column "name". It returns the row "hidden procedure" if the database user
+	// lacks the privilege to list procedures.
 	Catalog string
 	// Columns is like Catalog, for columns.
 	Columns string
@@ -242,35 +241,6 @@ func (s *Schema) Verify(ctx context.Context, q core.Query) error {
 		return storage.ErrNoSchema
 	}
 	return cmp.Or(err, state.Foreign.Err(), s.checkVersion(state.Version), state.Missing.err())
-}
-
-// Check is a cheaper [Schema.Verify] for readiness probes. It ignores columns, and it runs only one
-// statement if it finds nothing wrong.
-func (s *Schema) Check(ctx context.Context, q core.Query) error {
-	have, err := list(ctx, q, s.CheckQuery())
-	if errors.Is(err, storage.ErrUnavailable) || err == nil && s.Complete(have) {
-		return err
-	}
-	return cmp.Or(s.Verify(ctx, q), err)
-}
-
-// CheckQuery returns the single-column query that [Schema.Check] runs first.
-func (s *Schema) CheckQuery() string {
-	checksums := core.Map(s.migrations, func(m migration) string { return m.checksum })
-	queries := []string{s.Catalog, fmt.Sprintf("SELECT CASE WHEN MAX(version_id) BETWEEN %d AND %d "+
-		"AND SUM(CASE WHEN version_id > 0 AND checksum IN ('%s') THEN 1 ELSE 0 END) = %d THEN 'version' ELSE '' END FROM %s%s",
-		s.Version, s.lastSupported(), strings.Join(checksums, "', '"), len(checksums), s.Prefix, VersionTable)}
-	for _, o := range s.Objects {
-		if o.Kind == seedRows {
-			queries = append(queries, s.rowsQuery(o))
-		}
-	}
-	return strings.Join(queries, "\nUNION ALL\n")
-}
-
-// Complete reports whether the set of values that [Schema.CheckQuery] returned shows nothing wrong.
-func (s *Schema) Complete(have map[string]bool) bool {
-	return have["version"] && !slices.ContainsFunc(s.Objects, func(o Object) bool { return o.Kind != "column" && !o.in(have) })
 }
 
 // rowsQuery returns a query that yields o.String() if o's table has at least as many rows as the

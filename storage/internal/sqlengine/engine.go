@@ -3,12 +3,11 @@ package sqlengine
 import (
 	"context"
 	"database/sql"
-	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
@@ -145,17 +144,10 @@ type Errors interface {
 type Options struct {
 	Capabilities storage.Capabilities
 	// Schema is the schema that this build requires (D7).
-	Schema Schema
+	Schema *schema.Schema
 	// Logins, if not nil, counts the connections that the pool has opened. After a failover or
 	// restore, a new connection may reach a different database. Whenever the count changes, the
 	// store therefore checks before its next write that the id counters are ahead of the stored ids
 	// (I5).
 	Logins *atomic.Int64
-}
-
-// Schema is the part of schema.Schema that a store uses. The interface keeps this package
-// independent of the migration library.
-type Schema interface {
-	Check(ctx context.Context, q core.Query) error
-	RepairCounters(ctx context.Context, q core.Query, log *slog.Logger, exec func(sql string) error) error
 }

@@ -28,6 +28,7 @@ func (s *Store) classify(op string, err error, unknown bool) error {
 	redacted := err
 	if !core.IsClassified(err) {
 		redacted = s.redact(err)
+		s.schemaMonitor.Reset()
 	}
 	wrap := func(sentinel error) error {
 		return fmt.Errorf("%s: %s: %w: %w", s.engine.Name, op, sentinel, redacted)

@@ -1,8 +1,10 @@
 package sqlengine
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -10,27 +12,29 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
 	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 // Store implements storage.Store for an [Engine].
 type Store struct {
-	db          *sql.DB // nil after NewWithRunner
-	conns       *core.Acquirer[*sql.Conn]
-	switchover  core.Cooldown
-	runner      Runner
-	limits      Limits
-	engine      *Engine
-	options     Options
-	statements  map[statement]compiled
-	log         *slog.Logger
-	counters    counterCheck
-	fence       *core.Fence
-	retention   core.Retention
-	clearing    core.Clearing
-	ingestTurns core.IngestTurns
-	finishTurns core.Turns[int64]
-	dueKeys     core.DueKeys
+	db            *sql.DB // nil after NewWithRunner
+	conns         *core.Acquirer[*sql.Conn]
+	switchover    core.Cooldown
+	runner        Runner
+	limits        Limits
+	engine        *Engine
+	options       Options
+	statements    map[statement]compiled
+	log           *slog.Logger
+	counters      counterCheck
+	schemaMonitor schema.Monitor
+	fence         *core.Fence
+	retention     core.Retention
+	clearing      core.Clearing
+	ingestTurns   core.IngestTurns
+	finishTurns   core.Turns[int64]
+	dueKeys       core.DueKeys
 
 	claimGroups core.ClaimGroups[*claimer]
 	// ungrouped holds the ids of the queues whose claims join no group; see chooseGrouping.
@@ -107,11 +111,21 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err := s.checkWritable(ctx); err != nil {
 		return err
 	}
-	if err := s.options.Schema.Check(ctx, s.query); err != nil {
+	if err := s.checkSchema(ctx); err != nil {
 		s.counters.due.Store(true) // a restore may be in progress, so recheck the id counters later
 		return err
 	}
 	return s.checkCounters(ctx)
+}
+
+func (s *Store) checkSchema(ctx context.Context) error {
+	expected := s.options.Schema
+	count, err := core.Query(s.query).Int(ctx, expected.CountQuery())
+	if errors.Is(err, storage.ErrUnavailable) {
+		return err
+	}
+	// After any other error, the count is 0, and the comparison can name the cause.
+	return cmp.Or(s.schemaMonitor.Check(ctx, expected, s.query, count), err)
 }
 
 // query implements core.Query.
