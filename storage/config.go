@@ -23,6 +23,9 @@ type Config struct {
 	// Migrate makes Open apply pending migrations first. SQLite always applies them, except that
 	// it needs Migrate to add the schema to another program's file.
 	Migrate bool
+	// Adopt lets a migration record the version of an empty schema that was loaded from a dump without
+	// data. Set it only at an operator's request, because an unfinished restore can look the same.
+	Adopt bool
 	// OnRestore, if not nil, receives the name of each object that a migration recreates or repairs,
 	// such as "index message_ready".
 	OnRestore func(object string)

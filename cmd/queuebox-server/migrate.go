@@ -40,6 +40,7 @@ func (c *migrateCmd) Run(a *app) error {
 		URL:                   c.Storage,
 		AllowUnsafeDurability: c.AllowUnsafeDurability,
 		Migrate:               true,
+		Adopt:                 true,
 		OnRestore:             func(object string) { restored = append(restored, object) },
 		Logger:                logger,
 	})

@@ -303,6 +303,7 @@ func sqliteConfig(c storage.Config) (sqlite.Config, error) {
 	return sqlite.Config{
 		Path:                  path,
 		Share:                 c.Migrate,
+		Adopt:                 c.Adopt,
 		Synchronous:           query.Get("synchronous"),
 		AllowUnsafeDurability: c.AllowUnsafeDurability,
 		OnRestore:             c.OnRestore,

@@ -67,6 +67,9 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err != nil {
 		return p, err
 	}
+	if err := p.CheckAdoption(ctx, c.Adopt, c.Log()); err != nil {
+		return p, err
+	}
 	for _, step := range p.Steps() {
 		if err := step.RunInTransaction(ctx, conn, c.OnRestore); err != nil {
 			return p, err

@@ -61,6 +61,9 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err != nil {
 		return p, err
 	}
+	if err := p.CheckAdoption(ctx, c.Adopt, c.Log()); err != nil {
+		return p, err
+	}
 	// While a schema change waits for a table lock, the replicas' statements on that table wait behind
 	// it. Those statements time out after two seconds, so limit the schema change's wait to one
 	// second.

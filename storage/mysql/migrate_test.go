@@ -98,6 +98,7 @@ func TestD7InterruptedMigration(t *testing.T) {
 	require.Equal(t, turns, d.lines(t, "SELECT id FROM job_lock ORDER BY id"))
 
 	// Migrate must recover from an empty version table, whether or not the other tables exist.
+	d.config.Adopt = true
 	d.exec(t, "DELETE FROM queuebox_version")
 	_, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)

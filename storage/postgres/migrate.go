@@ -75,6 +75,9 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err != nil {
 		return p, err
 	}
+	if err := p.CheckAdoption(ctx, c.Adopt, c.Log()); err != nil {
+		return p, err
+	}
 	if !p.Upgrades() {
 		p.Prepend(migrateLockTimeout)
 		return p, p.Run(ctx, tx, c.OnRestore)

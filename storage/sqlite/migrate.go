@@ -120,6 +120,9 @@ func migrateOnce(ctx context.Context, db *sql.DB, cfg Config) (schema.Plan, erro
 	if p, err = planMigration(ctx, tx, cfg); err != nil {
 		return p, err
 	}
+	if err := p.CheckAdoption(ctx, cfg.Adopt, cfg.Logger); err != nil {
+		return p, err
+	}
 	return p, p.Run(ctx, tx, cfg.OnRestore)
 }
 

@@ -38,6 +38,8 @@ type Config struct {
 	// Share lets [Open] add QueueBox's schema to a file that holds another program's tables, as
 	// [Migrate] does. It is not needed once the file has the schema.
 	Share bool
+	// Adopt is [storage.Config.Adopt].
+	Adopt bool
 	// Synchronous sets PRAGMA synchronous: FULL (the default), EXTRA, NORMAL or OFF. The last two
 	// can lose committed writes on power failure and require AllowUnsafeDurability.
 	Synchronous string

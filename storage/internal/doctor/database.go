@@ -60,6 +60,8 @@ func (d *Database) CheckSchema(ctx context.Context) (found []storage.Finding, er
 		return nil, err
 	case state.Foreign != "":
 		found = append(found, Fault(state.Foreign.Describe()))
+	case state.Unrecorded:
+		found = append(found, Fault(schema.UnrecordedProblem, schema.UnrecordedRemedy))
 	case state.Version == 0:
 		found = append(found, Fault("the database has no QueueBox schema", "check --storage, or run queuebox-server migrate"))
 	case state.Version < d.Schema.Version:

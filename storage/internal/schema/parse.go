@@ -107,7 +107,7 @@ func (s *Schema) parse(statement string) {
 		s.parseElement(m[2], m[1], m[3])
 	} else if m := insert.FindStringSubmatch(statement); m != nil {
 		rows := 1 + len(nextRow.FindAllString(statement, -1))
-		s.record("ADD", Object{Kind: seedRows, Name: m[1], Table: m[1], rows: rows})
+		s.record("ADD", Object{Kind: seedRows, Name: m[1], Table: m[1], rows: rows, insert: statement})
 	}
 }
 

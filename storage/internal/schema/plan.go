@@ -17,6 +17,7 @@ type Plan struct {
 	From, To   int64
 	Statements []string
 	restores   Missing
+	adopts     bool
 }
 
 // Plan returns a plan that applies the pending migrations to a database in the given state. If no
@@ -31,6 +32,8 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 	switch {
 	case state.Foreign != "":
 		return Plan{}, state.Foreign.Err()
+	case state.Unrecorded:
+		return s.planAdoption(ctx, q, state)
 	case newer && (!s.Supports(state.Version) || len(state.Missing) == 0):
 		return Plan{From: state.Version, To: state.Version}, s.checkVersion(state.Version)
 	case !state.Missing.restorable():
@@ -51,7 +54,7 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 				p.Statements = append(p.Statements, statement)
 			}
 		}
-		p.Statements = append(p.Statements, fmt.Sprintf("INSERT INTO %s (version_id, checksum) VALUES (%d, '%s');", table, m.version, m.checksum))
+		p.Statements = append(p.Statements, s.recordVersions(m))
 	}
 	if !state.Versioned {
 		p.Statements = []string{"CREATE TABLE " + table + " (version_id bigint NOT NULL PRIMARY KEY, checksum varchar(64) NOT NULL);"}
@@ -76,6 +79,12 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 		p.restores = append(p.restores, Object{Kind: "counter", Name: c.Name})
 	}
 	return p, err
+}
+
+// recordVersions returns the statement that records migrations as applied.
+func (s *Schema) recordVersions(migrations ...migration) string {
+	rows := core.Map(migrations, func(m migration) string { return fmt.Sprintf("(%d, '%s')", m.version, m.checksum) })
+	return fmt.Sprintf("INSERT INTO %s%s (version_id, checksum) VALUES %s;", s.Prefix, VersionTable, strings.Join(rows, ", "))
 }
 
 // Upgrades reports whether the plan upgrades an existing schema. Such a plan does not restore

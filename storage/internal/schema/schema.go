@@ -106,8 +106,10 @@ type Object struct {
 	// Table is the table that the object belongs to, if any.
 	Table string
 	// sql creates the object. It is empty if the object must be restored from a backup.
-	sql  string
-	rows int // the number of rows, if Kind is seedRows
+	sql string
+	// If Kind is seedRows, the statement insert adds this number of rows.
+	rows   int
+	insert string
 }
 
 // String returns text such as "index message_ready" or "column message.payload".
@@ -122,6 +124,8 @@ type State struct {
 	Foreign Foreign
 	// Version is 0 if no migration has been applied.
 	Version int64
+	// Unrecorded reports that the version table is empty although other tables exist.
+	Unrecorded bool
 	// Missing lists the objects that were not found. It is set only if Version is supported.
 	Missing Missing
 	// ProceduresHidden reports that stored procedures were not checked, because the database user
@@ -180,6 +184,9 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 	if err != nil || state.Foreign != "" {
 		return state, err
 	}
+	// A migration writes row 0 before it creates a table, and this catalog is older than the rows.
+	state.Unrecorded = len(state.checksums) == 0 &&
+		slices.ContainsFunc(s.Objects, func(o Object) bool { return o.Kind == "table" && have[o.String()] })
 	// Read the catalog again, because a migration may have finished since the first read.
 	if have, err = list(ctx, q, s.Catalog, s.Columns); err != nil {
 		return state, err
@@ -239,6 +246,9 @@ func (s *Schema) Verify(ctx context.Context, q core.Query) error {
 	state, err := s.Inspect(ctx, q)
 	if err == nil && !state.Versioned && state.Foreign == "" {
 		return storage.ErrNoSchema
+	}
+	if err == nil && state.Unrecorded {
+		return errUnrecorded
 	}
 	return cmp.Or(err, state.Foreign.Err(), s.checkVersion(state.Version), state.Missing.err())
 }
