@@ -4,10 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"database/sql"
-	"encoding/json"
-	"fmt"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -32,11 +28,19 @@ import (
 )
 
 // Three replicas follow docs/guides/upgrade.md and change their certificate under load. Every
-// message must complete on its first attempt.
+// message must complete on its first attempt. On PostgreSQL and MySQL, they have 20 connections, a
+// backlog, and applications that enqueue by SQL.
 func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparallel // its load would slow down other tests
 	need.Slow(t, "builds a second server")
 	next := buildNextRelease(t)
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
+		admin := db
+		rehearsed := db.Name == EnginePostgres || db.Name == EngineMySQL
+		maxConns, backlog := "--max-conns=0", 0
+		if rehearsed {
+			maxConns, backlog = "--max-conns=5", upgradeBacklog
+			admin, db = newSmallDatabase(t, db.Engine)
+		}
 		ca := testcert.NewCA(t)
 		cert, authFile := ca.Issue(t, "127.0.0.1"), filepath.Join(t.TempDir(), "auth.yaml")
 		grant, err := auth.ParseGrant("admin:*")
@@ -45,9 +49,13 @@ func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparall
 		require.NoError(t, err)
 		var replicas []*Server
 		for range 3 {
-			replicas = append(replicas, db.Start(t, "--drain-timeout=30s", "--tls-cert", cert.CertFile, "--tls-key", cert.KeyFile, "--auth-file", authFile))
+			replicas = append(replicas, db.Start(t, "--drain-timeout=30s", maxConns,
+				"--tls-cert", cert.CertFile, "--tls-key", cert.KeyFile, "--auth-file", authFile))
 		}
 		load := startUpgradeLoad(t, replicas, queuebox.WithCAFile(ca.CertFile), queuebox.WithToken(queuebox.StaticToken(token)))
+		if rehearsed {
+			load.startApplications(t, admin)
+		}
 		load.requireProgress(t)
 
 		cert.Rotate(t, ca.Issue(t, "127.0.0.1", "rotated.test"))
@@ -60,13 +68,14 @@ func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparall
 			}, time.Minute, 100*time.Millisecond, "the replica still presents the old certificate")
 		}
 
-		stored := inspect(t, db)
-		if db.UsesSQL {
-			killBlockedMigration(t, db, next, load)
-			out, err := exec.CommandContext(t.Context(), next, "migrate", "--storage", db.URL).CombinedOutput()
-			require.NoError(t, err, "%s", out)
-			require.Contains(t, string(out), " -> 99")
-		} else {
+		stored := inspect(t, admin)
+		switch {
+		case rehearsed:
+			rehearseMigration(t, admin, db.URL, next, load)
+		case db.UsesSQL:
+			killBlockedMigration(t, admin, db.URL, next, load)
+			startMigration(t, next, db.URL).wait(t)
+		default:
 			stored.setSchemaVersion(99) // a new field needs no other change
 		}
 
@@ -90,7 +99,10 @@ func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparall
 		load.requireProgress(t)
 
 		load.stopProducers()
-		eventually(t, "all messages finish", func() bool { time.Sleep(50 * time.Millisecond); return stored.live() == 0 })
+		eventually(t, "all messages finish", func() bool {
+			time.Sleep(50 * time.Millisecond)
+			return load.handled.Load() >= load.sent.Load() && stored.live() == backlog
+		})
 		attempts := map[int32]int64{}
 		for _, m := range stored.completed() {
 			attempts[m.attempt]++
@@ -101,28 +113,9 @@ func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparall
 	})
 }
 
-// buildNextRelease builds a server with one more migration, which alters two tables.
-func buildNextRelease(t *testing.T) string {
-	t.Helper()
-	dir, replace := t.TempDir(), map[string]string{}
-	for _, e := range SQLEngines() {
-		path, err := filepath.Abs("../../storage/" + e.Name + "/migrations/00099_next.sql")
-		require.NoError(t, err)
-		replace[path] = filepath.Join(dir, e.Name+".sql")
-		migration := fmt.Sprintf("ALTER TABLE %s ADD next_release int;\nALTER TABLE %s ADD next_release int;\n", e.Table("queue"), e.Table("completed"))
-		require.NoError(t, os.WriteFile(replace[path], []byte(migration), 0o600))
-	}
-	text, err := json.Marshal(map[string]any{"Replace": replace})
-	require.NoError(t, err)
-	overlay, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "queuebox-server")
-	require.NoError(t, os.WriteFile(overlay, text, 0o600))
-	require.NoError(t, compile(binary, "-overlay", overlay))
-	return binary
-}
-
 // killBlockedMigration runs the migration while a long transaction uses the second table that it
 // alters. It checks that messages still complete, and then kills the half-finished migration.
-func killBlockedMigration(t *testing.T, db *Database, binary string, load *upgradeLoad) {
+func killBlockedMigration(t *testing.T, db *Database, url, binary string, load *upgradeLoad) {
 	t.Helper()
 	conn := db.Open(t)
 	tx, err := conn.BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelReadCommitted})
@@ -131,32 +124,48 @@ func killBlockedMigration(t *testing.T, db *Database, binary string, load *upgra
 	_, err = tx.ExecContext(t.Context(), "DELETE FROM "+db.Table("completed")+" WHERE queue_id = 0")
 	require.NoError(t, err)
 
-	var log logs
-	cmd := exec.CommandContext(t.Context(), binary, "migrate", "--storage", db.URL)
-	cmd.Stderr = &log
-	require.NoError(t, cmd.Start())
+	m := startMigration(t, binary, url)
 	require.Eventually(t, func() bool {
 		_, err := conn.ExecContext(t.Context(), "SELECT next_release FROM "+db.Table("queue"))
-		return err == nil && strings.Contains(log.String(), "waiting for a table lock")
-	}, time.Minute, 50*time.Millisecond, "%s", &log)
+		return err == nil && strings.Contains(m.log.String(), "waiting for a table lock")
+	}, time.Minute, 50*time.Millisecond, "%s", &m.log)
 	load.requireProgress(t)
-	require.NoError(t, cmd.Process.Kill())
-	require.Error(t, cmd.Wait())
+	m.kill(t)
 }
 
 // upgradeLoad counts the messages of the producers and workers that run during an upgrade.
 type upgradeLoad struct {
 	sent, handled atomic.Int64
-	stopProducers func()
+	producers     sync.WaitGroup
+	stopped       atomic.Bool
 }
 
-// startUpgradeLoad starts one client per replica, each with a producer, a streaming worker and a
-// polling worker. A client connects to another replica when its own stops.
+func (l *upgradeLoad) stopProducers() {
+	l.stopped.Store(true)
+	l.producers.Wait()
+}
+
+// produce calls enqueue with the number of each new message, until the producers stop.
+func (l *upgradeLoad) produce(t *testing.T, enqueue func(n int64) error) {
+	t.Helper()
+	t.Cleanup(l.stopProducers)
+	l.producers.Go(func() {
+		for tick := time.Tick(10 * time.Millisecond); !l.stopped.Load(); <-tick {
+			if l.sent.Load()-l.handled.Load() > 200 {
+				continue // limit the backlog on a slow machine
+			}
+			if !assert.NoError(t, enqueue(l.sent.Add(1))) {
+				return
+			}
+		}
+	})
+}
+
+// startUpgradeLoad starts one client per replica, each with a producer and two workers.
+// A client connects to another replica when its own stops.
 func startUpgradeLoad(t *testing.T, replicas []*Server, options ...queuebox.Option) *upgradeLoad {
 	t.Helper()
-	var producers sync.WaitGroup
-	producing, stop := context.WithCancel(t.Context())
-	l := &upgradeLoad{stopProducers: func() { stop(); producers.Wait() }}
+	l := &upgradeLoad{}
 	for i := range replicas {
 		var state resolver.State
 		for j := range replicas {
@@ -178,19 +187,13 @@ func startUpgradeLoad(t *testing.T, replicas []*Server, options ...queuebox.Opti
 				}))
 			})
 		}
-		producers.Go(func() {
-			for tick := time.Tick(10 * time.Millisecond); producing.Err() == nil; <-tick {
-				if l.sent.Load()-l.handled.Load() > 200 {
-					continue // limit the backlog on a slow machine
-				}
-				n := l.sent.Add(1)
-				m := queuebox.NewMessage{IdempotencyKey: strconv.FormatInt(n, 10)}
-				if n%2 == 0 {
-					m.OrderingKey = strconv.FormatInt(n%100, 10)
-				}
-				_, err := c.Enqueue(t.Context(), "q", m)
-				assert.NoError(t, err)
+		l.produce(t, func(n int64) error {
+			m := queuebox.NewMessage{IdempotencyKey: strconv.FormatInt(n, 10)}
+			if n%2 == 0 {
+				m.OrderingKey = strconv.FormatInt(n%100, 10)
 			}
+			_, err := c.Enqueue(t.Context(), "q", m)
+			return err
 		})
 	}
 	return l
