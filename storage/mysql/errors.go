@@ -271,6 +271,12 @@ func connectCause(err error) error {
 	if errors.Is(err, driversql.ErrNoTLS) {
 		return &core.AdvisedError{Err: errors.New("cannot connect: the database does not support TLS"), Text: "enable TLS on the database or remove tls from the URL"}
 	}
+	if errors.Is(err, driversql.ErrCleartextPassword) {
+		return &core.AdvisedError{
+			Err:  errors.New("cannot connect: the account needs its password in clear text"),
+			Text: "set tls=true in the URL, and ca unless the system trusts the certificate",
+		}
+	}
 	if errors.Is(err, driversql.ErrInvalidConn) || errors.Is(err, driversql.ErrMalformPkt) {
 		// The second operand adds no text. It marks the error as temporary.
 		return fmt.Errorf("connection lost, or the server is not MySQL or MariaDB: %w%.0w", err, io.ErrUnexpectedEOF)

@@ -4,6 +4,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -24,7 +25,10 @@ func TestEncryptedConnections(t *testing.T) {
 		p.Settings[setting] = filepath.Join(p.Dir, setting+".pem")
 		require.NoError(t, os.WriteFile(p.Settings[setting], contents, 0o644))
 	}
+	p.Settings["plugin-load-add"] = "auth_pam_v1"
+	p.Settings["pam-use-cleartext-plugin"] = "on"
 	p.Restart()
+	p.Exec("CREATE USER token@'127.0.0.1' IDENTIFIED VIA pam")
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: p.URL("queuebox")})
 	require.NoError(t, err)
 	p.Exec("SET GLOBAL require_secure_transport = ON")
@@ -37,6 +41,16 @@ func TestEncryptedConnections(t *testing.T) {
 		}
 		u.RawQuery = q.Encode()
 		return u.String()
+	}
+	// Like an IAM login, the PAM account asks for its password in clear text. PAM then denies the
+	// login, which shows that the password was sent.
+	for target, advice := range map[string]string{
+		with():                     "set tls=true",
+		with("tls", "skip-verify"): "set tls=true",
+		with("ca", ca.CertFile, "server-name", "database.example"): "check the user and password",
+	} {
+		_, err := mysql.Open(t.Context(), mysql.Config{URL: strings.Replace(target, "root@", "token:secret@", 1)})
+		require.ErrorContains(t, err, advice)
 	}
 	for _, good := range []string{
 		with(), // the default prefers TLS

@@ -141,6 +141,7 @@ func configureTLS(c *driversql.Config, q url.Values, host string) error {
 		if conf.ServerName == "" {
 			return errors.New("mysql: tls=true over a socket needs server-name in the URL")
 		}
+		c.AllowCleartextPasswords = true // for token logins; only a verified server receives the password
 	case "skip-verify":
 		conf.InsecureSkipVerify = true // the URL asks for no verification
 	case "", "preferred":
