@@ -39,7 +39,6 @@ services:
     depends_on:
       postgres:
         condition: service_healthy
-    restart: unless-stopped
     # Longer than the server's 20 s drain timeout.
     stop_grace_period: 30s
 
@@ -52,7 +51,7 @@ services:
     volumes:
       - postgres:/var/lib/postgresql/data
     healthcheck:
-      test: ["CMD-SHELL", "pg_isready --username=queuebox --dbname=queuebox"]
+      test: ["CMD-SHELL", "pg_isready --host=127.0.0.1 --username=queuebox --dbname=queuebox"]
       interval: 2s
       timeout: 3s
       retries: 30

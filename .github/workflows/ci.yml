@@ -256,3 +256,20 @@ jobs:
           docker cp queuebox:/usr/local/bin/queuebox-server .
           ./queuebox-server enqueue jobs --payload=hello
       - run: docker compose -f docker-compose.yml -f deploy/compose-database-ports.yml --profile mariadb --profile mysql --profile sqlserver --profile mongodb config --quiet
+
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - run: docker compose up --build --wait
+      - name: Enqueue, claim and complete a message through the published port
+        shell: bash
+        run: |
+          rpc() { curl -fsS "http://127.0.0.1:7422/queuebox.v1.$1" -H 'Content-Type: application/json' -d "$2"; }
+          rpc ProducerService/Enqueue '{"queue": "jobs", "payload": "aGVsbG8="}'
+          claim=$(rpc WorkerService/Claim '{"queue": "jobs", "workerId": "ci"}' |
+            jq -ce '.messages[0] | {queue: "jobs", messageId: .message.messageId, claimToken}')
+          rpc WorkerService/Complete "$claim"
+      - if: ${{ failure() }}
+        run: docker compose logs

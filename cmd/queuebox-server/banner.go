@@ -118,7 +118,8 @@ func (b *banner) example() string {
 
 // reachable replaces a wildcard host with loopback, so that the printed address can be dialed.
 func reachable(listen string) string {
-	if address, err := dialAddress(listen); err == nil {
+	// Go reports 0.0.0.0 as [::], and accepts IPv4 on both. A container may publish only IPv4.
+	if address, err := dialAddress(strings.TrimPrefix(listen, "[::]")); err == nil {
 		return address
 	}
 	return listen

@@ -343,3 +343,8 @@ func TestLogLevel(t *testing.T) {
 	new(serveCmd).serverConfig(nil, logger).AuditLogger.Info("audit")
 	require.Contains(t, text.String(), "audit", "the audit log ignores the level (A9)")
 }
+
+func TestBannerPrintsIPv4ForWildcard(t *testing.T) {
+	require.Equal(t, "127.0.0.1:7422", reachable("[::]:7422"))
+	require.Equal(t, "[::1]:7422", reachable("[::1]:7422"))
+}
