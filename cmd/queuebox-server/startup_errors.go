@@ -25,7 +25,8 @@ func explainStorage(url, schemaHint string, err error) error {
 	case errors.Is(err, storage.ErrSchema):
 		hint = schemaHint
 	case errors.Is(err, storage.ErrUnsafeDurability):
-		hint = "change that setting, or pass --allow-unsafe-durability if losing acknowledged messages is acceptable"
+		hint = "change that setting, or pass --allow-unsafe-durability if losing acknowledged messages is acceptable " +
+			"or your provider's storage gives the same protection (see docs/guides/managed-databases.md)"
 	case backends.File(url) != "":
 		hint = fmt.Sprintf("check that the directory %s exists and is writable", filepath.Dir(absolute(backends.File(url))))
 		// SQLAlchemy writes a relative path with three slashes.

@@ -35,7 +35,8 @@ func ParseSchema(name string) (Schema, error) {
 		return "", fmt.Errorf("invalid schema name %q; use 1 to 63 lower-case letters, digits and underscores, starting with a letter", name)
 	}
 	if builtInSchema.MatchString(name) {
-		return "", fmt.Errorf("schema name %q is reserved by the database; QueueBox needs a schema of its own, such as queuebox_staging", name)
+		return "", fmt.Errorf("schema name %q is reserved by the database; remove the schema parameter from the URL, "+
+			"and QueueBox uses its own schema, queuebox", name)
 	}
 	return Schema(name), nil
 }
