@@ -20,7 +20,7 @@ FROM information_schema.columns WHERE table_schema = DATABASE()
 -- An account sees its own sessions without a privilege. Those may be queued behind another account's
 -- commit, in a state that does not name the standby.
 SELECT @@global.read_only, @@global.innodb_read_only, EXISTS (SELECT 1 FROM information_schema.processlist
-    WHERE db = DATABASE() AND (state LIKE 'Waiting for semi-sync ACK%' AND time > 2 OR info = 'COMMIT' AND time > 10))
+    WHERE db = DATABASE() AND (state LIKE 'Waiting for semi-sync ACK%' AND time > 2 OR info = 'COMMIT' AND time > 10)) AS waits
 
 -- name: standby_waits
 -- Returns a row if any session waits for a semisynchronous standby. It needs no privilege.

@@ -28,6 +28,8 @@ func (s *Store) classify(op string, err error, unknown bool) error {
 	redacted := err
 	if !core.IsClassified(err) {
 		redacted = s.redact(err)
+	}
+	if e.Schema(err) || e.RolledBack(err) || s.broken(err) {
 		s.schemaMonitor.Reset()
 	}
 	wrap := func(sentinel error) error {
