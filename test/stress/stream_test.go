@@ -51,6 +51,9 @@ func (r *run) renewOnStream(stream queueboxv1.WorkerService_HeartbeatClient, d E
 		// Recv reports a broken stream.
 		_ = stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: d.Queue, Renewals: items, ReleaseOnClose: true})
 		out, err := stream.Recv()
+		for err == nil && out.GetSequence() == 0 { // a revocation, or a notice of draining
+			out, err = stream.Recv()
+		}
 		switch {
 		case err != nil:
 		case out.GetResults()[0].GetRenewed() != nil:
