@@ -65,6 +65,7 @@ func TestK13_AnyOversizedPayloadIsTooLarge(t *testing.T) {
 			require.Equal(t, field, e.Field())
 		}
 	}
+	require.NoError(t, handles[0].SetResult(nil))
 	_, err = handles[0].Complete(ctx)
 	require.NoError(t, err)
 }

@@ -20,6 +20,7 @@ func scenes() []scene {
 	return []scene{
 		{"records", (*exercise).records},
 		{"claims", (*exercise).claims},
+		{"requeue", (*exercise).requeue},
 		{"delays", (*exercise).delays},
 		{"limits", (*exercise).limits},
 		{"ordering", (*exercise).ordering},
@@ -95,6 +96,14 @@ func (x *exercise) claims(ctx context.Context, q storage.Queue) {
 		x.do(x.now.GetMessage(ctx, claim.Message.Ref, true))
 	}
 	x.check(x.later.Maintain(ctx))
+}
+
+// requeue lets the lease of a second attempt expire.
+func (x *exercise) requeue(ctx context.Context, q storage.Queue) {
+	x.enqueue(ctx, q, storage.NewMessage{MaxAttempts: 5})
+	x.settleAs(ctx, x.claim(ctx, x.now, q, 1)[0], storage.Settlement{Action: storage.ActionRetry, HasDelay: true}, storage.ItemApplied)
+	x.claim(ctx, x.now, q, 1)
+	x.expect("attempt", x.claim(ctx, x.later, q, 1)[0].Message.Attempt, int32(3))
 }
 
 // delays makes more messages due than a claim moves at once, at more priorities than it visits.
