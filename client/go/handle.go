@@ -115,7 +115,7 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	// modify h.message.Metadata through messageCopy.
 	h.messageCopy.Metadata = maps.Clone(h.message.Metadata)
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
-	h.workCtx, h.cancelWork = context.WithCancelCause(h.ctx) //nolint:contextcheck // h.ctx derives from ctx
+	h.workCtx, h.cancelWork = context.WithCancelCause(h.ctx)
 	h.privateAPI = private.New(handleAPI{h})
 	// Schedule the first renewal from the remaining time, which can be much shorter than the lease
 	// duration. A retried Claim RPC may return the lease granted to the original request, without

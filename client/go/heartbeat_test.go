@@ -135,7 +135,7 @@ func TestK1_LeasesAreRenewedWhereNoStreamPasses(t *testing.T) {
 		"refused": func(heartbeatServer) error { return status.Error(codes.Unimplemented, "no streams") },
 		"buffered": func(stream heartbeatServer) error {
 			<-stream.Context().Done()
-			return nil
+			return stream.Context().Err()
 		},
 		"draining": func(stream heartbeatServer) error { return stream.Send(&queueboxv1.HeartbeatResponse{Draining: true}) },
 		"cut at the first renewal": func(stream heartbeatServer) error {
