@@ -169,6 +169,7 @@ func startMigration(t *testing.T, binary, storageURL string) *migration {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)
 	m := &migration{cmd: exec.CommandContext(ctx, binary, "migrate", "--storage", storageURL)}
+	m.cmd.Env = []string{} // the command rejects the variables of the test scripts
 	m.cmd.Stdout, m.cmd.Stderr = &m.log, &m.log
 	require.NoError(t, m.cmd.Start())
 	return m
