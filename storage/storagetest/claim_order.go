@@ -102,7 +102,7 @@ func orderExpiredFirst(t *testing.T, e *env) {
 		backlog := e.enqueueN(t, 20)
 		e.complete(t, e.claimOne(t))
 		e.advance(t, lease-time.Second)
-		got := append(e.claimWithID(t, "A", claimID(1), 1).Messages, e.claimN(t, 100)...)
+		got := slices.Concat(e.claimWithID(t, "A", claimID(1), 1).Messages, e.claimN(t, 100))
 		require.Equal(t, slices.Concat(crashed, backlog[1:]), refsOf(got))
 		require.EqualValues(t, 2, got[0].Message.Attempt)
 	}

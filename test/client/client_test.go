@@ -54,7 +54,9 @@ func TestWorkerSettlesEveryMessage(t *testing.T) {
 			case behavior == "reject":
 				return queuebox.Reject("MALFORMED", errors.New("cannot be read"))
 			case behavior == "own":
-				require.NoError(t, h.SetResult([]byte("result")))
+				if err := h.SetResult([]byte("result")); err != nil {
+					return err
+				}
 				_, err := h.Complete(ctx)
 				return err
 			default:

@@ -46,7 +46,7 @@ func (m *Monitor) Check(ctx context.Context, s *Schema, q core.Query, count int6
 		m.Reset()
 		return err
 	}
-	m.passed.Store(&passedCheck{count: count, at: time.Now()})
+	m.passed.Store(&passedCheck{count: count, at: time.Now()}) //nolint:forbidigo // Measures a local duration.
 	return nil
 }
 

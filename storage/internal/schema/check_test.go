@@ -21,9 +21,9 @@ func TestMonitorReadsNamesRarely(t *testing.T) {
 		complete := [][]string{{"version"}, {"table a"}}
 		catalog := complete
 		reads := 0
-		q := func(context.Context, string) ([][]string, error) {
+		q := func(ctx context.Context, _ string) ([][]string, error) {
 			reads++
-			return catalog, nil
+			return catalog, ctx.Err()
 		}
 		var m schema.Monitor
 		check := func() error { return m.Check(t.Context(), s, q, int64(len(catalog))) }
