@@ -14,7 +14,7 @@ import (
 var (
 	ruleID         = regexp.MustCompile(`(?:CF|CP|DB|RL|RT|OB|IN|SC|[A-Z])\d+`)
 	ruleDefinition = regexp.MustCompile(`(?m)^- \*\*([A-Z]+\d+)\*\*`)
-	testFunc       = regexp.MustCompile(`(?m)^func Test\w+`)
+	testFunc       = regexp.MustCompile(`(?m)^func Test\w+|const rule = "\w+:`)
 )
 
 func allTests() (tests []testCase) {
@@ -31,6 +31,7 @@ func allTests() (tests []testCase) {
 
 // Every rule of the contract and of the current behavior must appear in a test name: in this suite
 // or, for rules that storage does not implement, in a test function elsewhere in the repository.
+// An SDK scenario names its rule in a constant instead.
 func TestEveryRuleIsTested(t *testing.T) {
 	repo := os.DirFS("../..")
 	var rules []string

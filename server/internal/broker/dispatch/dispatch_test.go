@@ -55,7 +55,7 @@ func TestW1WakeDuringScanIsNotMissed(t *testing.T) {
 	})
 }
 
-func TestW1PollFindsUnannouncedMessage(t *testing.T) {
+func TestW1W8PollFindsUnannouncedMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -103,7 +103,7 @@ func TestW2EmptyWaitEndsInTime(t *testing.T) {
 	}
 }
 
-func TestW3DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
+func TestW3W8DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
 	t.Run("reported by an empty scan", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()

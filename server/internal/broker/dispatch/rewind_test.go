@@ -253,7 +253,7 @@ func TestW7HiddenRowsAreFound(t *testing.T) {
 
 // The leases of a crashed replica end one after the other. A probe stops at the first that has ended,
 // and a busy queue runs no long rescan, but the others must not wait for the next regular probe.
-func TestW7EachLeaseOfCrashedReplicaIsFoundWhenItEnds(t *testing.T) {
+func TestW7W8EachLeaseOfCrashedReplicaIsFoundWhenItEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		h.stopBusyProbes()
