@@ -263,6 +263,7 @@ func TestK11_ReturnAfterRollbackRetries(t *testing.T) {
 			claim, err := handleAPI{h}.Detach()
 			claim.Resume()
 			if h.Message().ID == "m2" {
+				time.Sleep(time.Millisecond) // the settlement of m1 may still be on its way
 				_, err = h.Complete(ctx)
 			}
 			return err
