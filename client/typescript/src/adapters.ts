@@ -1,10 +1,7 @@
 // Adapts drivers and ORMs. Their types are structural, so that none of them must be installed.
-// Each `run` hands its statement to the library before it returns. It calls `then` on a lazy query,
-// because `await` would start the query one microtask later.
+// A `run` calls `then` on a lazy query, so that the query is queued before a sibling's rollback.
 
-import type { EventEmitter } from "node:events";
-import { allInOrder } from "./async.js";
-import { dialects, type Database, type Dialect, type Rows, type SqlValue } from "./dialects.js";
+import type { Database, Dialect, Rows, SqlValue } from "./dialects.js";
 import * as v from "./validate.js";
 
 interface PgClient {
@@ -21,34 +18,7 @@ export function fromPg(client: PgClient): Database {
     dialect: "postgres",
     kind: "getTypeParser" in client ? "connection" : "pool",
     run: async (sql, values) => (await client.query(sql, values)).rows,
-    isOpen: () => inPgTransaction(client),
-    onRollback: (undo) => watchPgTransaction(client, undo),
   };
-}
-
-/** Reads the status of a pg.Client. It is stale while a query, such as ROLLBACK, is under way. */
-function inPgTransaction(client: unknown): boolean | undefined {
-  const pg = client as { readyForQuery?: boolean; getTransactionStatus?(): string | null };
-  const status = pg?.readyForQuery ? pg.getTransactionStatus?.() : undefined;
-  return status ? status !== "I" : undefined;
-}
-
-/** Follows the responses of a pg.Client until its transaction ends. */
-function watchPgTransaction(client: unknown, undo: () => void): void {
-  const { connection } = Object(client) as { connection?: EventEmitter };
-  if (!connection?.on || inPgTransaction(client) === false) return;
-  let command = "";
-  let laterSavepoints = 0;
-  const onCommand = ({ text }: { text: string }) => (command = text);
-  const onReady = ({ status }: { status: string }) => {
-    const ended = status === "I";
-    if (command === "ROLLBACK" && (ended || laterSavepoints === 0)) undo();
-    else if (command === "SAVEPOINT") laterSavepoints++;
-    else if (laterSavepoints > 0 && /^(ROLLBACK|RELEASE)$/.test(command)) laterSavepoints--;
-    command = "";
-    if (ended) connection.off("commandComplete", onCommand).off("readyForQuery", onReady);
-  };
-  connection.setMaxListeners(0).on("commandComplete", onCommand).on("readyForQuery", onReady);
 }
 
 /** Adapts the `sql` object of postgres.js, or the argument of the callback of `sql.begin`. */
@@ -64,24 +34,7 @@ export function fromPostgresJs(sql: {
     dialect: "postgres",
     kind: "savepoint" in sql ? "transaction" : outside,
     run: async (text, values) => sql.unsafe(text, values as never[]).then((rows) => rows),
-    refuseCommit: postgresJsRefusal(sql),
   };
-}
-
-/**
- * postgres.js 3 never answers a statement that is queued behind its COMMIT, so an abort could hang.
- * Instead, its `prepare` replaces the COMMIT with PREPARE TRANSACTION, which fails and rolls back
- * if the identifier has 200 bytes or more. Version 4 answers every statement. Only its transactions
- * have `begin`, inside which `prepare` throws.
- */
-function postgresJsRefusal(sql: unknown): (() => void) | undefined {
-  const { begin, savepoint, prepare } = Object(sql) as {
-    begin?: unknown;
-    savepoint?: unknown;
-    prepare?: (id: string) => void;
-  };
-  if (begin || !savepoint || !prepare) return undefined;
-  return () => prepare("cannot commit after a failed QueueBox call".padEnd(200, "."));
 }
 
 /** Adapts a connection or a pool from `mysql2/promise`. */
@@ -125,7 +78,6 @@ export function fromMssql(source: {
     dialect: "sqlserver",
     kind: source.rollback ? "transaction" : "pool",
     run,
-    restartable: false,
     rollback: async () => source.rollback?.(),
   };
 }
@@ -134,8 +86,6 @@ interface KnexTransaction {
   raw(sql: string, values: SqlValue[]): PromiseLike<unknown>;
   isCompleted?: () => boolean;
   commit?: (value?: unknown) => unknown;
-  rollback?: (error?: unknown) => unknown;
-  executionPromise?: Promise<unknown>;
   parentTransaction?: KnexTransaction;
 }
 
@@ -151,60 +101,26 @@ export function fromKnex(trx: KnexTransaction, dialect: Dialect): Database {
     async run(sql, values) {
       const [strings, ...ordered] = template(sql, values);
       try {
-        const running = trx.raw(strings.join("?"), ordered).then((raw) => rowsOf(dialect, raw));
-        return await beforeCommit(trx, running);
+        return await trx.raw(strings.join("?"), ordered).then((raw) => rowsOf(dialect, raw));
       } catch (error) {
         // Knex puts the statement, with its values, before the driver's message.
         if (error instanceof Error) error.message = error.message.split(" - ").at(-1)!;
         throw error;
       }
     },
-    isOpen() {
-      if (trx.isCompleted?.()) return false;
-      // The other databases end a transaction after a deadlock, which Knex does not notice.
-      return dialect === "postgres" ? true : undefined;
-    },
-    rollback: dialect === "sqlserver" ? () => refuseCommit(trx) : undefined,
-    onRollback(undo) {
-      for (let t: KnexTransaction | undefined = trx; t; t = t.parentTransaction) {
-        t.executionPromise?.catch(undo);
-        // The promise resolves after a rollback without an error.
-        const { rollback } = t;
-        if (!rollback) continue;
-        const ended = t.isCompleted;
-        t.rollback = (error) => {
-          if (!ended?.()) undo();
-          return rollback(error);
-        };
-      }
-    },
+    refuseCommit: dialect === "sqlserver" ? () => refuseCommit(trx) : undefined,
   };
 }
 
-/** Knex sends a commit at once, but other statements a little later. Makes the commit wait. */
-async function beforeCommit<T>(trx: KnexTransaction, running: PromiseLike<T>): Promise<T> {
-  const { commit } = trx;
-  if (!commit) return running;
-  const delayed = (value?: unknown) => Promise.allSettled([running]).then(() => commit(value));
-  trx.commit = delayed;
-  try {
-    return await running;
-  } finally {
-    if (trx.commit === delayed) trx.commit = commit;
-  }
-}
-
-/** SQL Server has no read-only transactions, so Knex's own commit must fail instead. */
-async function refuseCommit(trx: KnexTransaction): Promise<void> {
+/**
+ * SQL Server has no read-only transactions, so only Knex's own commit can refuse the later writes.
+ * Its public rollback would release a connection that Knex uses again when the callback ends.
+ */
+function refuseCommit(trx: KnexTransaction): void {
   let outermost = trx;
   while (outermost.parentTransaction) outermost = outermost.parentTransaction;
   outermost.commit = () =>
     Promise.reject(new Error("cannot commit after completeInTransaction failed; roll back"));
-  for (const sql of dialects.sqlserver.abort) await trx.raw(sql, []);
-}
-
-interface KyselyConnection {
-  executeQuery(query: unknown): Promise<{ rows: unknown[] }>;
 }
 
 /** Adapts a Kysely instance or transaction. `sql` is the template tag that `kysely` exports. */
@@ -213,7 +129,6 @@ export function fromKysely<Executor>(
   dialect: Dialect,
   sql: Tag<{
     execute(executor: NoInfer<Executor>): Promise<{ rows: unknown[] }>;
-    compile(executor: NoInfer<Executor>): unknown;
   }>,
 ): Database {
   expect(typeof trx?.withoutPlugins === "function", "a Kysely instance or transaction");
@@ -222,25 +137,10 @@ export function fromKysely<Executor>(
   const plain = trx.withoutPlugins();
   const toRows = ({ rows }: { rows: unknown[] }) =>
     dialect === "mysql" ? firstResultSet(rows) : rows;
-  // Kysely sends one statement at a time, and older versions let COMMIT overtake those that wait.
-  const runAll: Database["runAll"] = (statements) => {
-    const queries = statements.map((statement) => sql(...template(...statement)).compile(plain));
-    const provider = plain as {
-      getExecutor(): {
-        provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T>;
-      };
-    };
-    return provider
-      .getExecutor()
-      .provideConnection((connection) =>
-        allInOrder(queries.map((query) => connection.executeQuery(query).then(toRows))),
-      );
-  };
   return {
     dialect,
     kind: trx.isTransaction ? "transaction" : "pool",
     run: async (text, values) => toRows(await sql(...template(text, values)).execute(plain)),
-    runAll,
   };
 }
 
@@ -258,15 +158,11 @@ export function fromDrizzle<Query>(
     "a Drizzle database or the argument of the callback of db.transaction()",
   );
   v.check("sql", sql, v.callable);
-  const client = (tx as { session?: { client?: unknown } }).session?.client;
   return {
     dialect,
     kind: "rollback" in tx ? "transaction" : "pool",
     run: async (text, values) =>
       tx.execute(sql(...template(text, values))).then((response) => rowsOf(dialect, response)),
-    isOpen: () => inPgTransaction(client),
-    refuseCommit: postgresJsRefusal(client),
-    onRollback: (undo) => watchPgTransaction(client, undo),
   };
 }
 
@@ -277,7 +173,6 @@ interface Queryable {
 interface QueryRunner extends Queryable {
   readonly isTransactionActive: boolean;
   startTransaction(): Promise<void>;
-  commitTransaction(): Promise<void>;
   rollbackTransaction(): Promise<void>;
 }
 
@@ -295,63 +190,20 @@ export function fromTypeOrm(
     return dialect === "mysql" ? firstResultSet(result) : ((result ?? []) as unknown[]);
   };
   if (!runner) return { dialect, kind: "pool", run };
-
-  // TypeORM's hooks run before a statement is queued, so a ROLLBACK could overtake it after the
-  // connection's status has been read. In a transaction, PostgreSQL's statements bypass them.
-  const direct = () => {
-    const { databaseConnection } = runner as { databaseConnection?: PgClient };
-    const usable = dialect === "postgres" && runner.isTransactionActive && databaseConnection;
-    return usable ? fromPg(databaseConnection) : undefined;
-  };
   return {
     dialect,
     kind: runner.isTransactionActive ? "transaction" : "connection",
-    run: (sql, values) => direct()?.run(sql, values) ?? run(sql, values),
-    // The flag stays set while a rollback is in progress.
-    isOpen: () => runner.isTransactionActive && direct()?.isOpen?.(),
-    onRollback: (undo) => direct()?.onRollback?.(undo),
-    rollback: () =>
-      dialect === "sqlserver" ? endMssqlTransaction(runner) : restartReadOnly(runner, dialect),
-    restartable: false,
-    delayEnd(completion) {
-      delay(runner, "commitTransaction", completion);
-      delay(runner, "rollbackTransaction", completion);
+    run,
+    get rollback() {
+      // When mssql sees a rollback, it releases the connection and refuses statements and the commit.
+      if (dialect === "sqlserver") return () => run("IF @@TRANCOUNT > 0 ROLLBACK TRANSACTION", []);
+      // A restart can race with the application's rollback, so only a nested transaction gets one.
+      // TypeORM shows the depth only in this protected field.
+      const { transactionDepth = Infinity } = runner as { transactionDepth?: number };
+      const nested = runner.isTransactionActive && transactionDepth > 1;
+      return nested ? () => restartReadOnly(runner, dialect) : undefined;
     },
   };
-}
-
-/** Makes a method of a QueryRunner wait until a promise has settled. */
-function delay(
-  runner: QueryRunner,
-  method: "commitTransaction" | "rollbackTransaction",
-  promise: Promise<unknown>,
-): void {
-  const original = runner[method].bind(runner);
-  const previous = Reflect.get(runner, method);
-  const settled = Promise.allSettled([promise]);
-  const delayed = () => settled.then(original);
-  runner[method] = delayed;
-  void settled.then(() => {
-    if (runner[method] === delayed) runner[method] = previous;
-  });
-}
-
-/**
- * Ends the mssql Transaction behind a QueryRunner, which then refuses statements and the commit. SQL
- * cannot begin another, because mssql returns the connection to its pool when it sees a rollback.
- */
-async function endMssqlTransaction(runner: QueryRunner): Promise<void> {
-  const { databaseConnection: transaction } = runner as unknown as {
-    databaseConnection: { rollback(done?: () => void): unknown };
-  };
-  try {
-    await transaction.rollback();
-  } catch {
-    // Unlike mssql, TypeORM waits for a statement that is in progress.
-    await runner.query("IF @@TRANCOUNT > 0 ROLLBACK TRANSACTION", []).catch(() => {});
-  }
-  // The caller's rollback must succeed, or its error would replace the one that matters.
-  transaction.rollback = (done) => done?.();
 }
 
 /**
@@ -359,11 +211,9 @@ async function endMssqlTransaction(runner: QueryRunner): Promise<void> {
  * missing, it would return the connection to its pool in the middle of a transaction.
  */
 async function restartReadOnly(runner: QueryRunner, dialect: Dialect): Promise<void> {
-  // The runner's own method is waiting for this function.
-  const undelayed = Object.getPrototypeOf(runner) as QueryRunner;
   let depth = 0;
   try {
-    for (; runner.isTransactionActive; depth++) await undelayed.rollbackTransaction.call(runner);
+    for (; runner.isTransactionActive; depth++) await runner.rollbackTransaction();
     await runner.startTransaction();
   } finally {
     // MySQL has no savepoints left after a deadlock, so the loop can fail.
@@ -395,7 +245,8 @@ function rowsOf(dialect: Dialect, response: unknown): unknown[] {
   return Array.isArray(response) ? response : ((response as { rows?: unknown[] })?.rows ?? []);
 }
 
-/** A MySQL procedure returns a status, or a list of its result sets and a status. */
+/** mysql2 returns a status, rows, or a list of a procedure's result sets and a status. */
 function firstResultSet(results: unknown): unknown[] {
-  return Array.isArray(results) && Array.isArray(results[0]) ? results[0] : [];
+  if (!Array.isArray(results)) return [];
+  return Array.isArray(results[0]) ? results[0] : results;
 }

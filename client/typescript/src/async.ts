@@ -21,14 +21,6 @@ export function backoff(failures: number, maxMs = 2000): number {
   return Math.min(50 * 2 ** failures, maxMs) * (0.5 + Math.random() / 2);
 }
 
-/** Waits for every promise. Unlike Promise.all, it rejects with the error of the first in order. */
-export async function allInOrder<T>(promises: Promise<T>[]): Promise<T[]> {
-  return (await Promise.allSettled(promises)).map((result) => {
-    if (result.status === "rejected") throw result.reason;
-    return result.value;
-  });
-}
-
 /** Waits for `ms`, or until the signal is aborted. It never rejects. */
 export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   await delay(Math.max(ms, 0), undefined, { signal }).catch(() => {});

@@ -101,7 +101,7 @@ export class Client {
     signal?: AbortSignal,
   ): Promise<{ messageId: string; duplicate: boolean }[]> {
     const { recorder } = this;
-    if (recorder) return messages.map((m) => ({ messageId: recorder(m).id, duplicate: false }));
+    if (recorder) return messages.map((m) => ({ messageId: recorder(m), duplicate: false }));
     for (const message of messages) message.declare();
     const requests = messages.map((message) => toRequest(message, this.tracer));
     if (this.#generateKeys)

@@ -18,38 +18,19 @@ export interface Database {
   /** What `run` uses. The default is `connection`, which may or may not be in a transaction. */
   readonly kind?: "transaction" | "connection" | "pool";
   /**
-   * Queues a statement before it returns, and resolves to the rows of its first result set, if any.
+   * Runs a statement, and resolves to the rows of its first result set, if any.
    * The placeholders are `$1` on PostgreSQL, `?` on MySQL and `@p1` on SQL Server. An error or one
    * of its causes must carry the database's code: the SQLSTATE in `code` on PostgreSQL, `errno` on
    * MySQL and `number` on SQL Server.
    */
   run(sql: string, values: SqlValue[]): Promise<Rows>;
   /**
-   * Runs statements with no COMMIT between them, and resolves to the rows of each. It is needed only
-   * if consecutive calls of `run` do not ensure that.
+   * Keeps the transaction from committing after a failed completion. By default, SQL statements
+   * roll it back and begin another. Set this only if that would confuse the library.
    */
-  runAll?(statements: Statement[]): Promise<Rows[]>;
-  /**
-   * Returns true if a statement that is queued now runs in the transaction or not at all, and false
-   * if there is no transaction. If the answer is undefined, the database checks.
-   */
-  isOpen?(): boolean | undefined;
-  /** Replaces the statements that keep the transaction from committing after a failure. */
-  rollback?(): Promise<unknown>;
-  /**
-   * Does the same without a statement, and has no effect once the transaction has ended. With it, a
-   * call queues nothing after its first statements, so a schema's late error has `outcomeUnknown`.
-   */
-  refuseCommit?(): void;
-  /**
-   * Set it to false if a failed completion must not replace the transaction on MySQL or SQL Server,
-   * because the library would then return the connection to its pool in a transaction.
-   */
-  readonly restartable?: boolean;
-  /** Makes the library's commit and rollback wait for a completion, which may call `rollback`. */
-  delayEnd?(completion: Promise<unknown>): void;
-  /** Calls `undo` if what is written now is rolled back. Only `recordEnqueues` uses it. */
-  onRollback?(undo: () => void): void;
+  readonly rollback?: () => Promise<unknown>;
+  /** @internal Makes the library's commit fail, in addition to those statements. */
+  readonly refuseCommit?: () => void;
 }
 
 /** The optional arguments of enqueue, by their SQL names. */
@@ -84,19 +65,19 @@ export interface Row {
   options: Options;
 }
 
-/** Where the routines are, and whether the statements must check that a transaction is open. */
 export interface Target {
+  /** Where the routines are. */
   schema: string | undefined;
-  guarded: boolean;
+  /** Whether an enqueue fails outside a transaction. PostgreSQL uses a mark instead. */
+  guarded?: boolean;
   /** Whether a completion that fails replaces the transaction, as `abort` does. */
   restart?: boolean;
 }
 
-/** Each method returns statements that are queued together, so that none depends on a response. */
 interface Statements {
-  enqueue(target: Target, row: Row): Statement[];
+  enqueue(target: Target, row: Row): Statement;
   /** One statement writes the follow-ups and the completion, so no COMMIT can come between them. */
-  complete(target: Target, claim: Claim, result: Buffer | null, followUps: Row[]): Statement[];
+  complete(target: Target, claim: Claim, result: Buffer | null, followUps: Row[]): Statement;
   /**
    * Undoes the whole transaction, including the writes before any savepoint. It leaves another
    * open, or the caller's next statements would commit one by one and its rollback could fail.
@@ -110,19 +91,18 @@ interface Statements {
 export type ErrorKind = "claimLost" | "invalid" | "missing" | "noTransaction";
 
 export const dialects: Record<Dialect, Statements> = {
-  // A failed guard returns no row.
   postgres: {
     enqueue(target, row) {
       const values: SqlValue[] = [];
       const call = postgresEnqueue(target, row, values);
-      return postgresGuard(target, `SELECT ${call}`, values);
+      return [`SELECT ${call}`, values];
     },
     complete(target, claim, result, followUps) {
       const values: SqlValue[] = [...claim, result];
       const calls = followUps.map((row, i) => `${postgresEnqueue(target, row, values)} AS f${i}`);
       const sql = `SELECT ${["outcome", ...calls].join(", ")}
         FROM "${target.schema ?? "queuebox"}".complete($1::text, $2::text, $3::text, $4::bytea)`;
-      return postgresGuard(target, sql, values);
+      return [sql, values];
     },
     abort: ["ROLLBACK AND CHAIN", "SELECT 'completeInTransaction failed'::integer"],
     errors: {
@@ -135,12 +115,10 @@ export const dialects: Record<Dialect, Statements> = {
   },
 
   mysql: {
-    enqueue: (target, row) => [mysqlEnqueue(target, row)],
+    enqueue: mysqlEnqueue,
     complete: ({ schema, restart }, claim, result, followUps) => [
-      [
-        `CALL ${qualifier(schema)}queuebox_complete_in_transaction(?, ?, ?, ?, ?, ?)`,
-        [...claim, result, concat(followUps.flatMap(mysqlFollowUp)), restart ? 1 : 0],
-      ],
+      `CALL ${qualifier(schema)}queuebox_complete_in_transaction(?, ?, ?, ?, ?, ?)`,
+      [...claim, result, concat(followUps.flatMap(mysqlFollowUp)), restart ? 1 : 0],
     ],
     abort: ["ROLLBACK", "START TRANSACTION READ ONLY"],
     errors: {
@@ -155,8 +133,8 @@ export const dialects: Record<Dialect, Statements> = {
   // Drivers bind null as nvarchar, which SQL Server does not convert to varbinary implicitly. An
   // empty payload is bound as null too, because tedious would describe it as varbinary of length 0.
   sqlserver: {
-    enqueue: (target, row) => [sqlServerEnqueue(target, row)],
-    complete: (...args) => [sqlServerComplete(...args)],
+    enqueue: sqlServerEnqueue,
+    complete: sqlServerComplete,
     // One batch keeps the transaction count unchanged, which sp_executesql requires.
     abort: ["IF @@TRANCOUNT > 0 BEGIN ROLLBACK TRANSACTION; BEGIN TRANSACTION; END"],
     errors: {
@@ -187,14 +165,30 @@ function postgresEnqueue({ schema = "queuebox" }: Target, row: Row, values: SqlV
     group_key => ${p(13)}::text, options => ${p(14)}::text::jsonb)`;
 }
 
-/** No statement can tell that it is in a transaction, but a local setting lasts only in one. */
-function postgresGuard({ guarded }: Target, sql: string, values: SqlValue[]): Statement[] {
-  if (!guarded) return [[sql, values]];
-  return [
-    ["SELECT pg_catalog.set_config('queuebox.in_transaction', 'on', true)", []],
-    [`${sql} WHERE pg_catalog.current_setting('queuebox.in_transaction', true) = 'on'`, values],
-  ];
+const marks = "pg_catalog.current_setting('queuebox.calls', true)";
+
+/** Adds a call's mark to a setting, until the transaction ends or its savepoint rolls back. */
+export function postgresMark(mark: string): Statement {
+  const added = `pg_catalog.concat(${marks}, $1::text)`;
+  return [`SELECT pg_catalog.set_config('queuebox.calls', ${added}, true) IS NULL`, [mark]];
 }
+
+/** Makes a SELECT remove the mark. Without the mark, it has no effect and returns no row. */
+export function postgresIfMarked(mark: string, [select, values]: Statement): Statement {
+  const parameter = `$${values.length + 1}::text`;
+  const removed = `pg_catalog.replace(${marks}, ${parameter}, '')`;
+  const sql = `SELECT pg_catalog.set_config('queuebox.calls', ${removed}, true) IS NULL,
+    ${select.slice("SELECT ".length)}
+    WHERE pg_catalog.strpos(${marks}, ${parameter}) > 0`;
+  return [sql, [...values, mark]];
+}
+
+/** MySQL has no local settings, but these counters show that a transaction or savepoint ended. */
+export const mysqlTransactionCounters: Statement = [
+  `SHOW SESSION STATUS
+    WHERE Variable_name IN ('Com_begin', 'Com_commit', 'Com_rollback', 'Com_rollback_to_savepoint')`,
+  [],
+];
 
 function mysqlEnqueue({ schema, guarded }: Target, { queue, payload, options }: Row): Statement {
   const text = JSON.stringify({ ...plain(options), require_transaction: guarded || undefined });

@@ -3,7 +3,7 @@ import { checkProgress, Checkpoints, encodeCheckpoint } from "./checkpoint.js";
 import type { Handle } from "./handle.js";
 import type { Completion, Destination, EnqueueOptions, MessageInfo, Outgoing } from "./message.js";
 import type { Encoding } from "./encoding.js";
-import { errorText } from "./errors.js";
+import { errorText, type QueueBoxError } from "./errors.js";
 import { invalidFollowUp } from "./outcomes.js";
 import * as v from "./validate.js";
 
@@ -96,15 +96,8 @@ export class JobState {
     }
   }
 
-  /**
-   * Encodes a completion in a transaction, which must not wait. `validated` rejects if an
-   * asynchronous schema refuses a part of it, and `pending` is true if there is such a schema.
-   */
-  encodeNow(value: unknown): {
-    completion: Completion;
-    pending: boolean;
-    validated: () => Promise<void>;
-  } {
+  /** Encodes a completion in a transaction. `verdict` stands for its asynchronous schemas, if any. */
+  encodeNow(value: unknown): { completion: Completion; verdict?: Promise<unknown> } {
     const { followUps } = this;
     let verdicts: (Promise<unknown> | undefined)[];
     try {
@@ -113,17 +106,15 @@ export class JobState {
       throw invalidFollowUp(error);
     }
     const result = this.#encodeResult(value);
-    const resultVerdict = result && this.results.validateNow("result", result);
-    const validated = async () => {
-      try {
-        for (const verdict of verdicts) await verdict;
-      } catch (error) {
-        throw invalidFollowUp(error);
-      }
-      await resultVerdict;
-    };
-    const pending = [...verdicts, resultVerdict].some(Boolean);
-    return { completion: { type: "complete", result, followUps }, pending, validated };
+    if (result) verdicts.push(this.results.validateNow("result", result));
+    const completion: Completion = { type: "complete", result, followUps };
+    const pending = verdicts.filter((verdict) => verdict !== undefined);
+    if (pending.length === 0) return { completion };
+    const verdict = Promise.all(pending).catch((error: QueueBoxError) => {
+      throw error.field === "result" ? error : invalidFollowUp(error);
+    });
+    verdict.catch(() => {}); // The caller awaits it later, unless something else fails first.
+    return { completion, verdict };
   }
 
   #encodeResult(value: unknown): Uint8Array | undefined {

@@ -200,8 +200,8 @@ export interface Outgoing {
   declare(): void;
 }
 
-/** @internal Receives a message in a test, instead of the server. `undo` forgets it. */
-export type Recorder = (message: Outgoing) => { id: string; undo: () => void };
+/** @internal Receives a message in a test, instead of the server, and returns its id. */
+export type Recorder = (message: Outgoing) => string;
 
 /** A queue or a task that accepts `Input`. */
 export interface Destination<Input> {

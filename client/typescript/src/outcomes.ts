@@ -6,7 +6,7 @@ import * as v from "./validate.js";
 const settlement = Symbol.for("queuebox.settlement");
 
 function attach(error: Error, value: Failure): void {
-  Object.defineProperty(error, settlement, { value });
+  Object.defineProperty(error, settlement, { value, configurable: true });
 }
 
 /** Dead-letters the message. Operators can filter by `code`, which is truncated to 255 bytes. */

@@ -1,21 +1,8 @@
 // Client transactions. They use only the database, which must be the one that the server uses.
-//
-// Each call queues all its statements before its first `await`. A later statement could run after
-// the caller's COMMIT or ROLLBACK, such as when another member of a Promise.all fails.
 
-import { randomBytes } from "node:crypto";
-import { allInOrder } from "./async.js";
 import type { Context } from "./config.js";
-import {
-  dialects,
-  type Database,
-  type ErrorKind,
-  type Options,
-  type Row,
-  type Rows,
-  type Statement,
-} from "./dialects.js";
-import { claimLost, errorText, QueueBoxError, tooLarge } from "./errors.js";
+import { dialects, type Database, type Options, type Row } from "./dialects.js";
+import { claimLost, QueueBoxError } from "./errors.js";
 import type { Handle } from "./handle.js";
 import type { ActiveJob, Job } from "./job.js";
 import {
@@ -27,6 +14,7 @@ import {
 } from "./message.js";
 import { invalidFollowUp } from "./outcomes.js";
 import type { Task } from "./queue.js";
+import { abort, noTransaction, raised, run, runInTransaction } from "./statements.js";
 import * as v from "./validate.js";
 
 export * from "./adapters.js";
@@ -44,10 +32,10 @@ export interface CompleteOptions {
 }
 
 /**
- * Enqueues a message in the transaction `tx`, and rejects if that is not open. It needs no server,
- * and the queue need not exist yet. If the message is refused, a commit stores all of your rows or
- * none. An asynchronous schema that refuses it aborts the transaction. Roll back after any other
- * error.
+ * Enqueues a message in the transaction `tx`, and rejects if that is not open. Await it before the
+ * transaction ends. It needs no server, and the queue need not exist yet. If the queue's codec or
+ * schema refuses the message, nothing is written and the transaction can continue. Roll back after
+ * any other error.
  */
 export function enqueueInTransaction<Input>(
   tx: Database,
@@ -84,31 +72,24 @@ async function enqueue<Input>(
   const { client } = queue;
   const message = queue.prepare(data, options);
   const verdict = message.validateNow();
-  // On a connection, the statement cannot wait for the schema, because it could then join a later
-  // transaction. So it needs a transaction, which a refusal can undo.
-  const awaitsVerdict = verdict && !needsTransaction && db.kind === "pool";
-  const needsUndo = verdict && !needsTransaction && !awaitsVerdict;
-  const outside = needsUndo ? noPool : noTransaction;
-  const guarded = Boolean(needsTransaction || needsUndo) && needsGuard(db, outside);
-  if (awaitsVerdict) await verdict;
+  if (needsTransaction && db.kind === "pool") throw noTransaction();
   if (client.recorder) {
-    const { undo } = client.recorder(message);
-    db.onRollback?.(undo);
-    verdict?.catch(undo);
     await verdict;
+    client.recorder(message);
     return { idempotencyKey: keyOf(message) };
   }
+  // While a schema is at work, a connection can pass to another transaction.
+  const guarded = needsTransaction || (verdict !== undefined && db.kind !== "pool");
   return client.tracer.send(queue.queueName, 1, async () => {
     const row = toRow(client, message);
-    const statements = dialects[db.dialect].enqueue({ schema: client.sqlSchema, guarded }, row);
-    const marker = verdict && !awaitsVerdict ? markTransaction(db) : undefined;
-    const running = runAll(db, [...(marker?.statements ?? []), ...statements]);
+    const statement = dialects[db.dialect].enqueue({ schema: client.sqlSchema, guarded }, row);
+    if (guarded) {
+      await runInTransaction(db, statement, verdict);
+    } else {
+      if (verdict) await verdict;
+      await run(db, statement);
+    }
     message.declare();
-    const results = await running.catch((error: Error) => {
-      throw raised(db, error, "noTransaction") ? outside() : translate(db, error);
-    });
-    checkGuard(db, results, outside);
-    await verdict?.catch((error: unknown) => refuseLate(db, marker, results, error));
     return { idempotencyKey: row.options.idempotency_key };
   });
 }
@@ -125,81 +106,68 @@ async function enqueue<Input>(
  * without the completion. Except with mssql, you must still roll back. The reason `CLAIM_LOST`
  * means that another worker may have the message.
  */
-export function completeInTransaction(
+export async function completeInTransaction(
   tx: Database,
   job: Job,
   options: CompleteOptions = {},
 ): Promise<void> {
-  const completion = completeOrAbort(tx, job, options);
-  tx?.delayEnd?.(completion);
-  return completion.then(); // delayEnd must not hide a rejection that the caller ignores
-}
-
-async function completeOrAbort(tx: Database, job: Job, options: CompleteOptions): Promise<void> {
   const state = (job as Partial<ActiveJob<unknown>> | undefined)?.state;
+  const handle = state?.handle;
   state?.beginTransaction();
   checkAdapter(tx);
-  const guarded = needsGuard(tx);
-  let running = false;
-  let awaitSchemas: () => Promise<void>;
+  if (tx.kind === "pool") throw noTransaction();
   try {
     if (!state) throw v.invalid("job", "must be the object from a Worker or from queue.claim()");
     v.checkOptions(options, { result: v.anything });
-    const { completion, pending, validated } = state.encodeNow(options.result);
-    const { handle } = state;
+    const { completion, verdict } = state.encodeNow(options.result);
     if (!handle) {
-      await validated();
+      await verdict;
       state.simulated = completion;
       return;
     }
     handle.thread.poll();
     handle.checkHeld();
-    running = true;
-    const marker = pending ? markTransaction(tx) : undefined;
-    let results: Rows[] = [];
-    await handle.client.tracer.settle("complete", handle.info, async () => {
-      results = await complete(tx, guarded, handle, completion, marker);
-    });
-    awaitSchemas = () =>
-      validated().catch((error: unknown) => refuseLate(tx, marker, results, error));
+    await handle.client.tracer.settle("complete", handle.info, () =>
+      complete(tx, handle, completion, verdict),
+    );
   } catch (error) {
-    const { field, code } = Object(error) as { field?: string; code?: string };
+    const { field, code, reason } = Object(error) as Record<string, unknown>;
     // The transaction has ended, or another statement has aborted it (25P02).
     if (field === "db" || code === "25P02") throw error;
-    if (!running) await abortNow(tx, state?.handle?.client);
-    else if (!hasRestarted(tx, error)) await abort(tx, error);
-    const inFollowUp = running && code === "INVALID_ARGUMENT" && field !== "result";
-    throw inFollowUp ? invalidFollowUp(error) : error;
+    await abort(tx, handle?.client.sqlSchema);
+    if (reason === "CLAIM_LOST" && handle?.held) {
+      handle.post({ type: "abandon" });
+      await handle.ended;
+    }
+    throw error;
   }
-  await awaitSchemas();
 }
 
 async function complete(
   tx: Database,
-  guarded: boolean,
-  handle: Handle,
+  { client, info, token }: Handle,
   { result, followUps }: Completion,
-  marker: Marker | undefined,
-): Promise<Rows[]> {
-  const { client, info } = handle;
-  const statements = dialects[tx.dialect].complete(
-    { schema: client.sqlSchema, guarded, restart: restarts(tx) },
-    [info.queue, info.id, handle.token],
+  verdict: Promise<unknown> | undefined,
+): Promise<void> {
+  const statement = dialects[tx.dialect].complete(
+    { schema: client.sqlSchema, restart: !tx.rollback },
+    [info.queue, info.id, token],
     result?.length ? toBuffer(result) : null,
     followUps.map((followUp) => toRow(client, followUp, info)),
   );
-  const running = runAll(tx, [...(marker?.statements ?? []), ...statements]);
-  for (const followUp of followUps) followUp.declare();
   try {
-    const results = await running;
-    checkGuard(tx, results);
-    return results;
+    await runInTransaction(tx, statement, verdict);
   } catch (error) {
-    if (!raised(tx, error, "claimLost")) throw translate(tx, error as Error);
+    if (raised(tx, error, "claimLost")) {
+      throw new QueueBoxError(
+        claimLost("it expired, was revoked or is already settled; roll back"),
+      );
+    }
+    const { field, code } = Object(error) as Record<string, unknown>;
+    const inFollowUp = code === "INVALID_ARGUMENT" && field !== "result" && field !== "db";
+    throw inFollowUp ? invalidFollowUp(error) : error;
   }
-  handle.post({ type: "abandon" });
-  await handle.ended;
-  throw new QueueBoxError(claimLost("it expired, was revoked or is already settled; roll back"));
+  for (const followUp of followUps) followUp.declare();
 }
 
 /** Returns the arguments that a follow-up inherits. The server cannot find its parent. */
@@ -264,199 +232,4 @@ function checkAdapter(tx: Database): void {
   if (!Object.hasOwn(dialects, tx.dialect)) {
     throw v.invalid("dialect", `must be one of ${Object.keys(dialects).join(", ")}`);
   }
-}
-
-function noTransaction(): QueueBoxError {
-  const problem = "is not in a transaction; pass an open one, or use enqueueInDatabase";
-  return v.invalid("db", problem);
-}
-
-function noPool(): QueueBoxError {
-  const problem = "is not in a transaction, and the schema is asynchronous; pass a pool";
-  return v.invalid("db", problem);
-}
-
-/** Throws if there is certainly no transaction, and returns true if the database must check. */
-function needsGuard(tx: Database, outside = noTransaction): boolean {
-  const open = isOpen(tx);
-  if (open === false) throw outside();
-  return !open;
-}
-
-function isOpen(tx: Database): boolean | undefined {
-  return tx.kind === "pool" ? false : tx.isOpen?.();
-}
-
-/** The other databases raise an error instead. */
-function checkGuard(tx: Database, results: Rows[], outside = noTransaction): void {
-  if (tx.dialect === "postgres" && results.at(-1)!.length === 0) throw outside();
-}
-
-function restarts(tx: Database): boolean {
-  return tx.dialect !== "postgres" && tx.restartable !== false;
-}
-
-/** Reports whether a completion's own statement has done all that `abort` would do. */
-function hasRestarted(tx: Database, error: unknown): boolean {
-  return restarts(tx) && !tx.rollback && error instanceof QueueBoxError;
-}
-
-/** Recognizes a transaction, so that a late verdict does not abort the connection's next one. */
-interface Marker {
-  /** They precede the call's own statements. */
-  statements: Statement[];
-  /** Takes the results of the call's statements. On PostgreSQL, it also fails that transaction. */
-  isCurrent(results: Rows[]): Promise<boolean>;
-}
-
-/** Returns nothing if the library might never answer the later check. */
-function markTransaction(tx: Database): Marker | undefined {
-  if (tx.refuseCommit) return undefined;
-  const errorOf = (...statement: Statement) =>
-    runAll(tx, [statement]).then(
-      () => undefined,
-      (error: { code?: unknown }) => error,
-    );
-  switch (tx.dialect) {
-    case "postgres":
-      return {
-        statements: [["SELECT pg_catalog.txid_current()::text AS id", []]],
-        async isCurrent(results) {
-          const { id } = results[0]![0] as { id: string };
-          const error = await errorOf(
-            `SELECT ('a schema refused a message in ' || id)::integer
-              FROM pg_catalog.txid_current_if_assigned() AS id WHERE id::text = $1::text`,
-            [id],
-          );
-          return error?.code === "22P02" || error?.code === "25P02";
-        },
-      };
-    case "mysql": {
-      const savepoint = `SAVEPOINT queuebox_${randomBytes(8).toString("hex")}`;
-      return {
-        statements: [[savepoint, []]],
-        isCurrent: async () => !(await errorOf(`RELEASE ${savepoint}`, [])),
-      };
-    }
-    case "sqlserver":
-      // Its libraries refuse the statements of a transaction that has ended.
-      return { statements: [], isCurrent: () => Promise.resolve(isOpen(tx) !== false) };
-  }
-}
-
-/** Throws the error of an asynchronous schema, for which the call's statements did not wait. */
-async function refuseLate(
-  tx: Database,
-  marker: Marker | undefined,
-  results: Rows[],
-  error: unknown,
-): Promise<never> {
-  tx.refuseCommit?.();
-  if (await marker?.isCurrent(results)) {
-    await abort(tx, error);
-    throw error;
-  }
-  const status = error instanceof QueueBoxError ? error : undefined;
-  const message =
-    `${status?.message ?? errorText(error)}; ` +
-    "the message is stored if the transaction committed without awaiting this call";
-  throw new QueueBoxError(
-    { ...status, code: "INVALID_ARGUMENT", message, outcomeUnknown: true },
-    { cause: error },
-  );
-}
-
-/** Is like `abort`, but gets ahead of a COMMIT that does not wait for the failed completion. */
-async function abortNow(tx: Database, client: Context | undefined): Promise<void> {
-  if (client && tx.dialect === "mysql" && restarts(tx)) {
-    // The completion of no message fails, and checks for a transaction in the same statement.
-    const target = { schema: client.sqlSchema, guarded: true, restart: true };
-    const statements = dialects.mysql.complete(target, ["", "", ""], null, []);
-    const error = await runAll(tx, statements).catch((error: unknown) => error);
-    if (raised(tx, error, "invalid") || raised(tx, error, "noTransaction")) return;
-  }
-  await abort(tx, undefined);
-}
-
-/**
- * Keeps a transaction from committing after a failed call. `failure` is the error of its
- * statements, if they failed. If the caller has not waited, the transaction may have ended, and
- * an abort could then reach the connection's next user.
- */
-async function abort(tx: Database, failure: unknown): Promise<void> {
-  if (tx.refuseCommit) return tx.refuseCommit();
-  // Outside a transaction, these aborts have no effect, so they need not wait for a check.
-  const immediate = tx.dialect === "sqlserver" || (tx.dialect === "postgres" && !failure);
-  if (!(isOpen(tx) ?? (immediate || (await needsAbort(tx, failure))))) return;
-  const statements = dialects[tx.dialect].abort.map((sql): Statement => [sql, []]);
-  // PostgreSQL's last statement fails on purpose. Others fail if the connection has ended.
-  await (tx.rollback ? tx.rollback() : runAll(tx, statements)).catch(() => {});
-}
-
-/** The errors after which MySQL may have ended the transaction without the caller's knowledge. */
-const mysqlRollbacks: unknown[] = [1020, 1205, 1213];
-
-async function needsAbort(tx: Database, failure: unknown): Promise<boolean> {
-  const errorOf = (...statements: string[]) =>
-    runAll(
-      tx,
-      statements.map((sql) => [sql, []]),
-    ).then(
-      () => undefined,
-      (error: { code?: unknown }) => error,
-    );
-  // A transaction in which a statement has failed refuses every query.
-  if (tx.dialect === "postgres") return (await errorOf("SELECT 1"))?.code === "25P02";
-  // Only a transaction keeps a savepoint.
-  const ended = await errorOf("SAVEPOINT queuebox_open", "RELEASE SAVEPOINT queuebox_open");
-  const { errno } = Object(failure) as { errno?: number };
-  return !ended || (!restarts(tx) && mysqlRollbacks.includes(errno));
-}
-
-/**
- * Queues statements. An error keeps only the driver's message and codes, because drivers and ORMs
- * attach the values, which include the payload and the claim token.
- */
-async function runAll(tx: Database, statements: Statement[]): Promise<Rows[]> {
-  try {
-    if (tx.runAll) return await tx.runAll(statements);
-    return await allInOrder(statements.map((statement) => tx.run(...statement)));
-  } catch (thrown) {
-    const { property } = dialects[tx.dialect].errors;
-    let error = Object(thrown) as Record<string, unknown>;
-    for (let depth = 0; depth < 8 && error[property] === undefined && error.cause; depth++) {
-      error = Object(error.cause) as Record<string, unknown>;
-    }
-    const codes = ["code", "errno", "sqlState", "number"].filter((name) => name in error);
-    throw Object.assign(
-      new Error(typeof error.message === "string" ? error.message : "the statement failed"),
-      Object.fromEntries(codes.map((name) => [name, error[name]])),
-    );
-  }
-}
-
-function raised(tx: Database, error: unknown, kind: ErrorKind): boolean {
-  const { errors } = dialects[tx.dialect];
-  return (error as Record<string, unknown> | undefined)?.[errors.property] === errors[kind];
-}
-
-/** The name of a problem starts with its argument, as in ordering_key_too_long. */
-const problemPattern = /queuebox: ((\w+?)_(?:too|out|is|not|and|has|malformed).*)/;
-
-/** Converts an argument error, and explains missing routines. */
-function translate(tx: Database, error: Error): Error {
-  if (raised(tx, error, "noTransaction")) return noTransaction();
-  if (raised(tx, error, "missing")) {
-    const message =
-      "cannot find QueueBox's routines; run queuebox-server migrate, " +
-      `or set the client's sqlSchema to their location: ${error.message}`;
-    return Object.assign(new Error(message), error);
-  }
-  if (!raised(tx, error, "invalid")) return error;
-  const [, problem, argument] = problemPattern.exec(error.message) ?? [];
-  if (!problem || !argument) return error;
-  if (/^(payload|result)_too_large/.test(problem)) {
-    return new QueueBoxError(tooLarge(argument, problem));
-  }
-  return v.invalid(argument.replace(/delay$/, "delay_ms"), `is invalid (${problem})`);
 }

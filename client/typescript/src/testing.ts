@@ -26,19 +26,15 @@ export interface RecordedMessage {
 /**
  * Disconnects a client for good, and returns the list in which its enqueues are then recorded,
  * including those in a database. They are validated, but not deduplicated. Other requests fail.
- * A rollback removes its messages with Knex and pg, and with Drizzle and TypeORM on pg.
+ * A rollback does not remove its messages.
  */
 export function recordEnqueues(client: Client): RecordedMessage[] {
   v.check("client", client, v.having("a Client", "queue", "thread"));
   const enqueued: RecordedMessage[] = [];
   let count = 0;
   client.recorder = (message) => {
-    const recorded = record(message);
-    enqueued.push(recorded);
-    const undo = () => {
-      if (enqueued.includes(recorded)) enqueued.splice(enqueued.indexOf(recorded), 1);
-    };
-    return { id: `test-${++count}`, undo };
+    enqueued.push(record(message));
+    return `test-${++count}`;
   };
   void client.close(); // A unit test must never reach a real server.
   return enqueued;

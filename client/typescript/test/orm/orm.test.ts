@@ -4,11 +4,9 @@
 import assert from "node:assert/strict";
 import type { EventEmitter } from "node:events";
 import { test, type TestContext } from "node:test";
-import { setTimeout } from "node:timers/promises";
 import { inspect } from "node:util";
-import { bytes, type QueueBoxError } from "@queuebox/client";
+import { bytes } from "@queuebox/client";
 import * as qb from "@queuebox/client/sql";
-import { TestClient } from "@queuebox/client/testing";
 import { sql as drizzleSql } from "drizzle-orm";
 import { drizzle as drizzleMysql } from "drizzle-orm/mysql2";
 import { drizzle as drizzlePg } from "drizzle-orm/node-postgres";
@@ -22,6 +20,7 @@ import postgres from "postgres";
 import * as tarn from "tarn";
 import * as tedious from "tedious";
 import { DataSource } from "typeorm";
+import * as yup from "yup";
 import * as support from "./support.js";
 
 type Engine = "postgres" | "mysql";
@@ -30,8 +29,6 @@ type Begin = (work: Work) => Promise<unknown>;
 
 interface Library {
   begin: Begin;
-  /** Ends a transaction by an explicit call, straight after `work` has returned. */
-  explicit?(work: (tx: qb.Database) => void, end: "commit" | "rollback"): Promise<unknown>;
   /** Adapts something that is not a transaction. */
   outside(): qb.Database;
   end(): Promise<unknown>;
@@ -123,11 +120,6 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
     const db = knex({ client: engine === "mysql" ? "mysql2" : "pg", connection: url });
     return {
       begin: nesting<knex.Knex.Transaction>(db, (trx) => qb.fromKnex(trx, engine)),
-      async explicit(work, end) {
-        const trx = await db.transaction();
-        work(qb.fromKnex(trx, engine));
-        await trx[end]();
-      },
       outside: () => qb.fromKnex(db, engine),
       end: () => db.destroy(),
     };
@@ -139,21 +131,11 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
         ? new kysely.MysqlDialect({ pool: mysqlCallbacks.createPool(url) as never })
         : new kysely.PostgresDialect({ pool: new pg.Pool({ connectionString: url }) });
     const db = new kysely.Kysely<object>({ dialect, plugins: [new kysely.CamelCasePlugin()] });
-    type Controlled = typeof db & Record<"commit" | "rollback", () => { execute(): Promise<void> }>;
-    const controlled = db as unknown as { startTransaction?(): { execute(): Promise<Controlled> } };
     return {
       begin: (work) =>
         db
           .transaction()
           .execute((trx) => withSavepoints(qb.fromKysely(trx, engine, kysely.sql), work)),
-      // Kysely 0.28 added these transactions.
-      explicit:
-        controlled.startTransaction &&
-        (async (work, end) => {
-          const trx = await controlled.startTransaction!().execute();
-          work(qb.fromKysely(trx, engine, kysely.sql));
-          await trx[end]().execute();
-        }),
       outside: () => qb.fromKysely(db, engine, kysely.sql),
       end: () => db.destroy(),
     };
@@ -195,13 +177,6 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
     const db = await new DataSource({ type: engine, url }).initialize();
     return {
       begin: nesting<typeof db.manager>(db, (manager) => qb.fromTypeOrm(manager, engine)),
-      async explicit(work, end) {
-        const runner = db.createQueryRunner();
-        await runner.startTransaction();
-        work(qb.fromTypeOrm(runner, engine));
-        await runner[`${end}Transaction`]();
-        await runner.release();
-      },
       outside: () => qb.fromTypeOrm(db.manager, engine),
       end: () => db.destroy(),
     };
@@ -218,15 +193,8 @@ const libraries: Record<string, (url: string, engine: Engine) => Promise<Library
   },
 };
 
-/** A validator must not delay the statement, even if it is asynchronous. */
-const anyNumber = {
-  "~standard": {
-    version: 1,
-    vendor: "test",
-    validate: async (value: unknown) =>
-      typeof value === "number" ? { value } : { issues: [{ message: "not a number" }] },
-  },
-} as const;
+/** Every Yup schema is asynchronous. */
+const positive = yup.number().required().positive();
 
 const wait = { waitMs: support.hang.timeoutMs };
 
@@ -241,6 +209,15 @@ const failingSiblings: Work[] = [
   (...tx) => select(...tx).then(() => failInDatabase(...tx)),
 ];
 
+/**
+ * Returns a function that waits for the calls that a rollback has overtaken. postgres.js 3 never
+ * answers a statement that is queued behind its ROLLBACK, so there it waits for a later transaction.
+ */
+function callsEnded(name: string, begin: Begin) {
+  return (calls: Promise<unknown>[]) =>
+    name.includes("postgres.js") ? begin(select) : Promise.allSettled(calls);
+}
+
 function* librariesOf(engine: Engine) {
   for (const [name, open] of Object.entries(libraries)) {
     if (engine === "postgres" || !name.includes("postgres.js")) yield { name, open };
@@ -254,7 +231,9 @@ for (const engine of ["postgres", "mysql"] as const) {
     const { sql } = await support.connectDatabase(url);
     const incoming = engine === "postgres" ? "queuebox.incoming" : "incoming";
     const { client } = support.connect("127.0.0.1:1");
-    const queue = client.queue("orders", { schema: anyNumber });
+    const queue = client.queue("orders", { schema: positive });
+    const plain = client.queue<number>("orders");
+    await sql("CREATE TABLE item (n int)");
 
     /** Counts and deletes the committed messages. */
     async function take(): Promise<number> {
@@ -264,114 +243,113 @@ for (const engine of ["postgres", "mysql"] as const) {
     }
 
     for (const { name, open } of librariesOf(engine)) {
-      const { begin, explicit, outside, end } = await open(url.split("?")[0]!, engine);
+      const { begin, outside, end } = await open(url.split("?")[0]!, engine);
       support.cleanups.push(end);
 
-      if (explicit) {
-        await t.test(`${name}: an explicit commit does not overtake an enqueue`, async () => {
-          for (const end of ["commit", "rollback"] as const) {
+      const ended = callsEnded(name, begin);
+
+      await t.test(
+        `${name}: a transaction continues after a schema refuses a message`,
+        async () => {
+          await begin(async (tx) => {
+            await tx.run("INSERT INTO item VALUES (1)", []);
+            await qb.enqueueInTransaction(tx, queue, 1);
+            await assert.rejects(qb.enqueueInTransaction(tx, queue, -1), { field: "payload" });
+            await qb.enqueueInTransaction(tx, queue, 2);
+          });
+          await assert.rejects(qb.enqueueInDatabase(outside(), queue, -1), {
+            code: "INVALID_ARGUMENT",
+          });
+          assert.equal(await take(), 2);
+          assert.deepEqual(await sql("SELECT n FROM item"), [{ n: 1 }]);
+          await sql("DELETE FROM item");
+        },
+      );
+
+      for (const target of [plain, queue]) {
+        const what = target === plain ? "a message" : "a validated message";
+        await t.test(`${name}: ${what} shares the fate of its transaction`, async () => {
+          for (const enqueue of [qb.enqueueInTransaction, qb.enqueueInDatabase]) {
             const calls: Promise<unknown>[] = [];
-            await explicit((tx) => {
-              for (const n of [1, 2])
-                calls.push(qb.enqueueInTransaction(tx, queue, n).catch(() => {}));
-            }, end);
-            await Promise.all(calls);
-            assert.equal(await take(), end === "commit" ? 2 : 0);
+            const send: Work = (tx) => {
+              const both = [1, 2].map((n) => enqueue(tx, target, n));
+              calls.push(...both);
+              return Promise.all(both);
+            };
+            const ways: Record<string, Work> = {
+              alone: send,
+              "beside a query": (...tx) => Promise.all([select(...tx), send(...tx)]),
+              "in a nested transaction": (_, nest) => nest(send),
+            };
+            for (const [way, work] of Object.entries(ways)) {
+              await begin(work);
+              assert.equal(await take(), 2, `${way}, with a commit`);
+              await assert.rejects(begin((...tx) => work(...tx).then(soldOut)));
+              assert.equal(await take(), 0, `${way}, with a rollback`);
+            }
+            for (const sibling of failingSiblings) {
+              const both: Work = (...tx) => Promise.all([send(...tx), sibling(...tx)]);
+              await assert.rejects(begin(both));
+              await ended(calls);
+              assert.equal(await take(), 0, String(sibling));
+
+              // The README lists this exception: MySQL cannot tie a statement to a savepoint.
+              if (engine === "mysql" && target === queue) continue;
+              await begin(async (tx, nest) => {
+                await send(tx, nest);
+                await assert.rejects(nest(both));
+                await select(tx, nest);
+              });
+              await ended(calls);
+              assert.equal(await take(), 2, `nested: ${String(sibling)}`);
+            }
+            await begin((_, nest) => nest((...tx) => send(...tx).then(soldOut)).catch(() => {}));
+            assert.equal(await take(), 0, "in a nested transaction that is rolled back");
           }
         });
       }
 
-      await t.test(`${name}: an asynchronous schema refuses an invalid message`, async () => {
-        const refused = { field: "payload" };
-        await assert.rejects(
-          begin((tx) => qb.enqueueInTransaction(tx, queue, "x" as never)),
-          refused,
-        );
-        await assert.rejects(
-          qb.enqueueInDatabase(outside(), queue, "x" as never),
-          outside().kind === "pool" ? refused : { field: "db" },
-        );
-        assert.equal(await take(), 0);
-      });
-
-      await t.test(`${name}: a message shares the fate of its transaction`, async () => {
-        for (const enqueue of [qb.enqueueInTransaction, qb.enqueueInDatabase]) {
-          const calls: Promise<unknown>[] = [];
-          const send: Work = (tx) => {
-            const call = enqueue(tx, queue, 1);
-            calls.push(call.catch(() => {}));
-            return call;
-          };
-          const ways: Record<string, Work> = {
-            awaited: send,
-            "not awaited": async (...tx) => void send(...tx),
-            "not awaited, behind a query": async (...tx) => {
-              await select(...tx);
-              void send(...tx);
-            },
-            "beside a query": (...tx) => Promise.all([select(...tx), send(...tx)]),
-            "in a nested transaction": (_, nest) => nest(send),
-          };
-          for (const [way, work] of Object.entries(ways)) {
-            await begin(work);
-            await Promise.all(calls);
-            assert.equal(await take(), 1, `${way}, with a commit`);
-            await assert.rejects(begin((...tx) => work(...tx).then(soldOut)));
-            await Promise.all(calls);
-            assert.equal(await take(), 0, `${way}, with a rollback`);
-          }
-          for (const sibling of failingSiblings) {
-            await assert.rejects(begin((...tx) => Promise.all([send(...tx), sibling(...tx)])));
-            await Promise.all(calls);
-            assert.equal(await take(), 0, String(sibling));
-          }
-          await begin((_, nest) => nest((...tx) => send(...tx).then(soldOut)).catch(() => {}));
-          assert.equal(await take(), 0, "in a nested transaction that is rolled back");
-        }
-      });
+      await t.test(
+        `${name}: a slow schema does not put a message in the next transaction`,
+        async () => {
+          let answer!: (valid: boolean) => void;
+          const answered = new Promise<boolean>((resolve) => (answer = resolve));
+          const slow = client.queue("orders", { schema: positive.test(() => answered) });
+          let call!: Promise<unknown>;
+          const failed = begin((tx, nest) => {
+            call = qb.enqueueInTransaction(tx, slow, 1);
+            return Promise.all([call, select(tx, nest).then(soldOut)]);
+          });
+          await assert.rejects(failed, /sold out/);
+          await begin(async (tx) => {
+            await qb.enqueueInTransaction(tx, queue, 2);
+            answer(true);
+            await assert.rejects(call);
+          });
+          assert.equal(await take(), 1);
+        },
+      );
 
       await t.test(
-        `${name}: a call that begins during or after a rollback is refused`,
+        `${name}: a call that begins during or after a rollback stores nothing`,
         async () => {
-          let ended!: qb.Database;
+          let old!: qb.Database;
           let late!: Promise<unknown>;
           const failed = begin((tx, nest) => {
-            ended = tx;
+            old = tx;
             late = select(tx, nest).then(() => qb.enqueueInTransaction(tx, queue, 1));
             return Promise.all([late, soldOut()]);
           });
           await assert.rejects(failed, /sold out/);
-          await assert.rejects(late);
-          await assert.rejects(qb.enqueueInTransaction(ended, queue, 1));
-          if (!name.startsWith("driver"))
-            await assert.rejects(qb.enqueueInDatabase(ended, queue, 1));
+          await ended([late]);
+          await assert.rejects(qb.enqueueInTransaction(old, queue, 1));
+          await assert.rejects(qb.enqueueInDatabase(old, queue, 1));
           assert.equal(await take(), 0);
         },
       );
 
-      if (name === "Knex" || (engine === "postgres" && !/postgres\.js|Kysely/.test(name))) {
-        await t.test(`${name}: a test records only the messages that commit`, async () => {
-          const client = new TestClient();
-          const send = (data: string) => (tx: qb.Database) =>
-            qb.enqueueInTransaction(tx, client.queue("q"), data);
-          await assert.rejects(begin((_, nest) => nest(send("outer rollback")).then(soldOut)));
-          await begin(async (tx, nest) => {
-            await send("kept")(tx);
-            await assert.rejects(nest((inner) => send("inner rollback")(inner).then(soldOut)));
-          });
-          await assert.rejects(begin(soldOut));
-          if (name === "Knex")
-            await explicit!((tx) => void send("explicit rollback")(tx), "rollback");
-          assert.deepEqual(
-            client.enqueued.map(({ data }) => data),
-            ["kept"],
-          );
-          assert.equal(await take(), 0);
-        });
-      }
-
       await t.test(`${name}: outside a transaction, a message commits at once`, async () => {
-        const target = outside().kind === "pool" ? queue : client.queue<number>("orders");
+        const target = outside().kind === "pool" ? queue : plain;
         await qb.enqueueInDatabase(outside(), target, 1);
         assert.equal(await take(), 1);
         await begin(select);
@@ -463,7 +441,7 @@ for (const engine of ["postgres", "mysql"] as const) {
       }
 
       await t.test(
-        `${name}: nothing commits after a failed completion that is not awaited`,
+        `${name}: nothing commits after a failed completion whose error is ignored`,
         async () => {
           for (const nested of [false, true]) {
             for (const fault of ["claim", "follow-up", "result"]) {
@@ -476,6 +454,7 @@ for (const engine of ["postgres", "mysql"] as const) {
                 if (fault === "claim") await qb.completeInTransaction(tx, job);
                 const result = fault === "result" ? 1n : 1;
                 failure = qb.completeInTransaction(tx, job, { result }).catch((e: unknown) => e);
+                await failure;
               };
               await begin((tx, nest) => (nested ? nest(work) : work(tx, nest))).catch(() => {});
               assert.ok((await failure) instanceof Error, fault);
@@ -493,63 +472,23 @@ for (const engine of ["postgres", "mysql"] as const) {
         },
       );
 
-      // postgres.js 3 never answers a statement that is queued behind its COMMIT or ROLLBACK.
-      for (const kind of name.includes("postgres.js") ? ["enqueue", "completion"] : []) {
-        await t.test(`${name}: a refused ${kind} settles whenever its schema answers`, async () => {
-          const cases = ["awaited", "at once", "during the end", "after the end"].flatMap((when) =>
-            [false, true].flatMap((nested) =>
-              [false, true].map((commit) => ({ when, nested, commit })),
-            ),
-          );
-          const { client, queue } = support.connect(address);
-          for (const { when, nested, commit } of cases) {
-            const label = inspect({ when, nested, commit });
-            await queue.enqueue(1);
-            const job = (await queue.claim(wait))[0]!;
-            let answer!: () => void;
-            const answered = new Promise<void>((resolve) => (answer = resolve));
-            const validate = () => answered.then(() => ({ issues: [{ message: "invalid" }] }));
-            const schema = { "~standard": { version: 1, vendor: "test", validate } } as const;
-            const next = client.queue<unknown>("refused", { schema });
-            if (kind === "completion") job.followUp(next, 1);
-
-            let failure!: Promise<QueueBoxError | undefined>;
-            const work: Work = async (tx) => {
-              await insert(tx);
-              const call: Promise<unknown> =
-                kind === "enqueue"
-                  ? qb.enqueueInTransaction(tx, next, 1)
-                  : qb.completeInTransaction(tx, job);
-              failure = call.then(
-                () => undefined,
-                (error: QueueBoxError) => error,
-              );
-              if (when === "awaited" || when === "at once") answer();
-              if (when === "awaited") await failure;
-              if (when === "during the end")
-                await select(tx, begin).then(() => setImmediate(answer));
-            };
-            await begin(async (tx, nest) => {
-              await (nested ? nest(work).catch(() => {}) : work(tx, nest));
-              if (!commit) await soldOut();
-            }).catch(() => {});
-            answer();
-
-            const timeout = setTimeout(support.hang.timeoutMs, undefined, { ref: false });
-            const error = await Promise.race([failure, timeout]);
-            assert.match(String(error?.message), /does not match the schema/, label);
-            const rows = (await sql("SELECT n FROM item")) as unknown[];
-            await other.run("DELETE FROM item", []);
-            if (when === "awaited" || !commit) assert.deepEqual(rows, [], label);
-            if (rows.length > 0) assert.ok(error!.outcomeUnknown, label);
-
-            // The connection is usable again.
-            await begin(insert);
-            assert.deepEqual(await sql("SELECT n FROM item"), [{ n: 1 }], label);
-            await other.run("DELETE FROM item", []);
+      await t.test(
+        `${name}: a lost claim in Promise.all leaves the connection usable`,
+        async () => {
+          for (const sibling of failingSiblings) {
+            const { queue, job } = await claimOne();
+            let call!: Promise<unknown>;
+            const failed = begin(async (tx, nest) => {
+              await qb.completeInTransaction(tx, job);
+              call = qb.completeInTransaction(tx, job);
+              await Promise.all([call, sibling(tx, nest)]);
+            });
+            await assert.rejects(failed);
+            await callsEnded(name, begin)([call]);
+            await queue.state(await qb.enqueueInDatabase(outside(), queue, 2));
           }
-        });
-      }
+        },
+      );
 
       await t.test(`${name}: all rows or none commit after a refused enqueue`, async () => {
         const { queue } = support.connect(address);
@@ -578,13 +517,12 @@ for (const engine of ["postgres", "mysql"] as const) {
           for (const call of [complete, late]) {
             for (const sibling of failingSiblings) {
               await assert.rejects(begin((...tx) => Promise.all([call(...tx), sibling(...tx)])));
-              await pending!.catch(() => {});
+              await callsEnded(name, begin)([pending!]);
             }
           }
 
           // The claim is still held, and the connection can still write.
-          await begin(async (...tx) => void complete(...tx));
-          await pending;
+          await begin(complete);
           assert.equal(await job.complete(), "COMPLETED");
           for (const n of data) {
             const [next] = await queue.claim(wait);
@@ -666,7 +604,7 @@ function simulateSqlServer(t: TestContext): string[] {
       const lost = sql.includes(".complete ")
         ? Object.assign(new tedious.RequestError("queuebox: claim_lost"), { number: 51001 })
         : undefined;
-      if (sql.includes("XACT_ABORT ON")) this.emit("rollbackTransaction");
+      if (/XACT_ABORT ON|ROLLBACK TRANSACTION$/.test(sql)) this.emit("rollbackTransaction");
       if (/ROLLBACK|XACT_ABORT ON/.test(sql)) end(this, 3903);
       if (sql.includes("BEGIN TRANSACTION")) begin(this);
       if (sql.startsWith("INSERT")) (pending.get(this) ?? committed).push(sql);
@@ -723,20 +661,7 @@ const sqlServerLibraries: Record<string, (t: TestContext) => Promise<Transact>> 
     const db = new DataSource({ type: "mssql", host: "127.0.0.1" });
     await db.initialize();
     t.after(() => db.destroy());
-    // Unlike db.transaction(), this usual form does not hide an error from the rollback.
-    return async (work) => {
-      const runner = db.createQueryRunner();
-      await runner.startTransaction();
-      try {
-        await work(qb.fromTypeOrm(runner, "sqlserver"));
-        await runner.commitTransaction();
-      } catch (error) {
-        await runner.rollbackTransaction();
-        throw error;
-      } finally {
-        await runner.release();
-      }
-    };
+    return (work) => db.transaction((manager) => work(qb.fromTypeOrm(manager, "sqlserver")));
   },
 };
 
@@ -768,14 +693,6 @@ test("a lost claim on a simulated SQL Server", async (t) => {
         await assert.rejects(ignored);
         assert.equal(committed.length, 0);
       }
-
-      let failed!: Promise<void>;
-      await transact(async (tx) => {
-        await insert(tx);
-        failed = assert.rejects(complete(tx), { reason: "CLAIM_LOST" });
-      }).catch(() => {});
-      await failed;
-      assert.equal(committed.length, 0);
 
       await transact(insert);
       assert.equal(committed.length, 1);

@@ -8,7 +8,7 @@ const db = new PrismaClient({ adapter: new PrismaPg(pool), transactionOptions: {
 
 const fromPrisma = (tx) => ({
   dialect: "postgres",
-  isOpen: () => !("$connect" in tx), // Prisma itself refuses a transaction that has ended.
+  kind: "$connect" in tx ? "pool" : "transaction",
   run: (sql, values) => tx.$queryRawUnsafe(sql, ...values).catch((error) => {
     const cause = error.meta?.driverAdapterError?.cause;
     throw cause ? Object.assign(new Error(cause.originalMessage), { code: cause.originalCode }) : error;

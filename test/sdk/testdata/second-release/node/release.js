@@ -26,7 +26,6 @@ export const createOrder = (item) =>
   });
 
 export const ways = {
-  "not-awaited": (item) => order(item, (tx, id) => void enqueue(tx, id)),
   concurrent: (item) => order(item, (tx, id) => Promise.all([enqueue(tx, id), checkStock(item)])),
   savepoint: (item) => order(item, (tx, id) => nested(tx, (inner) => enqueue(inner, id))),
   async "after-commit"(item) {
