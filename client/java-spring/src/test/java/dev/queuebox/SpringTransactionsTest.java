@@ -371,7 +371,7 @@ class SpringTransactionsTest {
   }
 
   @Test
-  void locksAChangedEntityBeforeItEnqueues() throws Exception {
+  void locksAChangedEntityOnlyBeforeAnOrderedMessage() throws Exception {
     var jdbc = Setup.JPA.bean(JdbcTemplate.class);
     jdbc.update("INSERT INTO stock VALUES (?, 0)", queue);
     var entities = Setup.JPA.bean(EntityManager.class);
@@ -383,14 +383,22 @@ class SpringTransactionsTest {
               Stock stock = entities.find(Stock.class, queue);
               stock.amount = 1;
               stock.listener =
-                  () -> Setup.JPA.template().enqueue(queue, "update " + updates.incrementAndGet());
-              Setup.JPA.template().enqueue(queue, "changed");
+                  () ->
+                      Setup.JPA
+                          .template()
+                          .enqueue(
+                              queue,
+                              NewMessage.of("update " + updates.incrementAndGet())
+                                  .orderingKey("listener"));
+              Setup.JPA.template().enqueue(queue, "plain");
+              assertEquals(0, updates.get());
+              Setup.JPA.template().enqueue(queue, NewMessage.of("changed").orderingKey("k"));
               assertEquals(
                   1,
                   jdbc.queryForObject(
                       "SELECT amount FROM stock WHERE id = ?", Integer.class, queue));
             });
-    assertEquals(Set.of("update 1", "changed"), delivered());
+    assertEquals(Set.of("plain", "update 1", "changed"), delivered());
   }
 
   @Test

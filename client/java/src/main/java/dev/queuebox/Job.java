@@ -211,6 +211,11 @@ public sealed class Job<T> permits Claim {
     }
   }
 
+  /** Reports whether a follow-up has an ordering key. See {@link NewMessage#isOrdered}. */
+  public boolean hasOrderedFollowUp() {
+    return followUps.stream().anyMatch(followUp -> !followUp.getOrderingKey().isEmpty());
+  }
+
   /** Identifies the job without its payload or claim token. */
   @Override
   public String toString() {

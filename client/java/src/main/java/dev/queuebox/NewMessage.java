@@ -28,6 +28,11 @@ public final class NewMessage<T> {
     return data;
   }
 
+  /** Reports whether the message has an ordering key. Flush an ORM before you enqueue one. */
+  public boolean isOrdered() {
+    return !options.getOrderingKey().isEmpty();
+  }
+
   /**
    * Sets a deduplication key, which makes the enqueue safe to retry. Reusing it with different
    * content fails with the reason {@code IDEMPOTENCY_KEY_REUSED}. The encoded payloads are

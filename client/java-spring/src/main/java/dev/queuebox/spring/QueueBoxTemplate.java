@@ -33,9 +33,9 @@ public class QueueBoxTemplate {
   }
 
   /**
-   * Enqueues a message in the current transaction, after its pending JPA writes. If there is none,
-   * or it has ended, the message is committed when this method returns. It calls the server only if
-   * the application does not share its database.
+   * Enqueues a message in the current transaction. If there is none, or it has ended, the message
+   * is committed when this method returns. It calls the server only if the application does not
+   * share its database. Pending JPA writes are flushed before a message with an ordering key.
    *
    * @param message the payload, or a {@link NewMessage} with options
    * @return the reference for {@link JobQueue#stateByKey} and {@link JobQueue#resultByKey}
@@ -53,6 +53,7 @@ public class QueueBoxTemplate {
     SpringTransactions.Work<String> sql = connection -> target.enqueueIn(connection, full);
     try {
       return transactions.join(
+          full.isOrdered(),
           sql,
           () ->
               transactions.shared
@@ -84,6 +85,7 @@ public class QueueBoxTemplate {
     JobQueue<T, Object> queue =
         client.queue(job.queue(), codecs.of(Object.class), codecs.of(typeOf(result)));
     transactions.join(
+        job.hasOrderedFollowUp(),
         connection -> {
           queue.completeIn(connection, job, result);
           return null;

@@ -53,9 +53,9 @@ final class SpringTransactions {
 
   /**
    * Runs {@code work} in the open transaction, which cannot commit if it fails, or else {@code
-   * none}.
+   * none}. Pending JPA writes go first if {@code work} enqueues an {@code ordered} message.
    */
-  <T> T join(Work<T> work, Supplier<T> none) {
+  <T> T join(boolean ordered, Work<T> work, Supplier<T> none) {
     if (!open()) {
       return none.get();
     }
@@ -69,7 +69,7 @@ final class SpringTransactions {
       if (connection.getAutoCommit()) {
         return none.get();
       }
-      if (JPA) {
+      if (JPA && ordered) {
         EntityManagers.flush();
       }
       T result = work.run(connection);
