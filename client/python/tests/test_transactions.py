@@ -9,7 +9,6 @@ import uuid
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from datetime import datetime, timedelta, timezone
 from functools import cache
-from itertools import product
 from urllib.parse import unquote, urlsplit
 
 import asyncpg
@@ -25,7 +24,6 @@ from opentelemetry.sdk.trace import TracerProvider
 from sqlalchemy.ext.asyncio import (
     AsyncSession,
     async_scoped_session,
-    async_sessionmaker,
     create_async_engine,
 )
 
@@ -505,10 +503,10 @@ def mapped(table):
 
 
 @pytest.mark.parametrize("engine", ["postgres"])
-def test_pending_writes_follow_a_completion_and_precede_messages(url, queue, table):
+def test_pending_writes_follow_a_completion_and_precede_only_ordered_messages(url, queue, table):
     queue.enqueue(1)
     [handle] = queue.claim(lease=600)
-    handle.follow_up(queue, 2)
+    handle.follow_up(queue, 2, ordering_key="k")
     row, steps = mapped(table), []
 
     def observe(_connection, _cursor, sql, *_):
@@ -521,17 +519,18 @@ def test_pending_writes_follow_a_completion_and_precede_messages(url, queue, tab
         handle.complete_in(session)
         session.add(row(v="second"))
         queue.enqueue_in(session, 3)
-    assert steps == ["complete", "INSERT", "enqueue", "INSERT", "enqueue"]
+        queue.enqueue_in(session, 4, ordering_key="k")
+    assert steps == ["complete", "INSERT", "enqueue", "enqueue", "INSERT", "enqueue"]
 
 
 @pytest.mark.parametrize("engine", ["postgres", "mysql"])
-@pytest.mark.parametrize("event", ["after_flush", "before_commit", "after_commit"])
+@pytest.mark.parametrize("event", ["after_flush", "before_commit"])
 def test_session_listener_enqueues(url, queue, table, event):
     row, references = mapped(table), []
 
     def listen(session):
         def enqueue(*_):
-            references.append(queue.enqueue_in(session, 1))
+            references.append(queue.enqueue_in(session, 1, ordering_key="k"))
 
         sqlalchemy.event.listen(session, event, enqueue, once=True)
 
@@ -548,143 +547,66 @@ def test_session_listener_enqueues(url, queue, table, event):
 
 
 @pytest.mark.parametrize("engine", ["postgres"])
-@pytest.mark.parametrize(
-    "kind", ["psycopg", "implicit psycopg", "asyncpg", "session", "SQLAlchemy connection"]
-)
-def test_task_that_starts_after_its_transaction_stores_nothing(url, queue, kind):
+def test_after_commit_needs_the_engine(url, queue):
+    references = []
+
+    def enqueue(session):
+        with pytest.raises(QueueBoxError, match="pass the engine"):
+            queue.enqueue_in(session, 1)
+        references.append(queue.enqueue_in(session.get_bind(), 2))
+
+    with alchemy_session(url) as (session, execute):
+        sqlalchemy.event.listen(session, "after_commit", enqueue)
+        execute("SELECT 1")
+    assert [h.idempotency_key for h in queue.claim(10, wait=60)] == references
+
+
+class Wrapper:
+    """Forwards attributes as a tracing library does, without the class of what it wraps."""
+
+    def __init__(self, wrapped):
+        self.wrapped = wrapped
+
+    def __getattr__(self, name):
+        return getattr(self.wrapped, name)
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+@pytest.mark.parametrize("transaction", [dbapi, alchemy_connection, alchemy_session, django_atomic])
+def test_accepts_a_wrapped_connection(url, queue, transaction):
+    with suppress(KeyError), transaction(url) as (db, _):
+        queue.enqueue_in(Wrapper(db), "rolled back")
+        raise KeyError
+    with transaction(url) as (db, _):
+        queue.enqueue_in(Wrapper(db), "committed")
+    assert [h.data for h in queue.claim(10, wait=60)] == ["committed"]
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+@pytest.mark.parametrize("kind", ["psycopg", "asyncpg", "session"])
+def test_accepts_a_wrapped_asynchronous_connection(url, queue, kind):
     alchemy = create_async_engine(
         "postgresql+psycopg://", async_creator=lambda: psycopg.AsyncConnection.connect(url)
     )
 
     async def main():
-        if kind == "asyncpg":
-            db = await asyncpg.connect(url)
-        elif kind.endswith("psycopg"):
-            db = await psycopg.AsyncConnection.connect(url, autocommit=kind == "psycopg")
+        if kind == "session":
+            db = AsyncSession(alchemy)
         else:
-            db = AsyncSession(alchemy) if kind == "session" else await alchemy.connect()
-        late = AsyncClient().queue(queue.name)
+            db = await (asyncpg if kind == "asyncpg" else psycopg.AsyncConnection).connect(url)
+        begin = db.begin if kind == "session" else db.transaction
+        producer = AsyncClient().queue(queue.name)
         with suppress(KeyError):
-            async with db.transaction() if hasattr(db, "transaction") else db.begin():
-                await late.enqueue_in(db, "in time")
-                task = asyncio.create_task(late.enqueue_in(db, "late"))
+            async with begin():
+                await producer.enqueue_in(Wrapper(db), "rolled back")
                 raise KeyError
-        with pytest.raises(QueueBoxError, match="has ended"):
-            await task
-        reference = await late.enqueue_in(db, "next")
-        if kind != "asyncpg":
-            await db.commit()
+        async with begin():
+            await producer.enqueue_in(Wrapper(db), "committed")
         await db.close()
-        await alchemy.dispose()
-        return reference
-
-    reference = asyncio.run(main())
-    assert [h.idempotency_key for h in queue.claim(10, wait=60)] == [reference]
-
-
-@pytest.mark.parametrize("engine", ["postgres"])
-def test_task_that_starts_after_its_psycopg_savepoint_stores_nothing(url, queue):
-    async def main():
-        async with await psycopg.AsyncConnection.connect(url) as db, db.transaction():
-            async with db.transaction():
-                task = asyncio.create_task(AsyncClient().queue(queue.name).enqueue_in(db, 1))
-                raise psycopg.Rollback
-            with pytest.raises(QueueBoxError, match="has ended"):
-                await task
-
-    asyncio.run(main())
-
-
-@pytest.mark.parametrize("engine", ["postgres"])
-@pytest.mark.parametrize("kind", ["psycopg", "asyncpg"])
-def test_task_that_starts_after_the_commit_fails_and_stores_nothing(url, queue, kind):
-    async def main():
-        if kind == "asyncpg":
-            db = await asyncpg.connect(url)
-        else:
-            db = await psycopg.AsyncConnection.connect(url, autocommit=True)
-        late = AsyncClient().queue(queue.name)
-        async with db.transaction():
-            reference = await late.enqueue_in(db, "in time")
-            task = asyncio.create_task(late.enqueue_in(db, "late"))
-        with pytest.raises(QueueBoxError, match="await the call inside it"):
-            await task
-        await db.close()
-        return reference
-
-    reference = asyncio.run(main())
-    assert [h.idempotency_key for h in queue.claim(10, wait=60)] == [reference]
-
-
-def async_engine(url, driver):
-    address = urlsplit(url)._replace(scheme=driver, query="").geturl()
-    return create_async_engine(address, pool_size=1, max_overflow=0)
-
-
-ASYNC_DRIVERS = [
-    ("postgres", "postgresql+asyncpg"),
-    ("postgres", "postgresql+psycopg"),
-    ("mysql", "mysql+asyncmy"),
-]
-
-
-@pytest.mark.parametrize(("engine", "driver"), ASYNC_DRIVERS)
-@pytest.mark.parametrize("kind", ["session", "connection"])
-def test_task_shares_the_fate_of_its_sqlalchemy_transaction(url, queue, table, driver, kind):
-    alchemy, row = async_engine(url, driver), mapped(table)
-    begin = async_sessionmaker(alchemy).begin if kind == "session" else alchemy.begin
-    producer, committed = AsyncClient().queue(queue.name), []
-
-    async def transact(name, commit, turns):
-        with suppress(KeyError):
-            async with begin() as db:
-                if turns:
-                    await db.execute(sqlalchemy.text("SELECT 1"))
-                if kind == "session":
-                    db.add(row(v=name))
-                calls = [producer.enqueue_in(db, 1, idempotency_key=name + n) for n in "ab"]
-                tasks = [asyncio.create_task(call) for call in calls]
-                for _ in range(turns):  # The transaction ends at another step of the call.
-                    await asyncio.sleep(0)
-                if not commit:
-                    raise KeyError
-        await asyncio.gather(*tasks, return_exceptions=not commit)
-
-    async def main():
-        for turns in range(6):
-            await transact(f"rolled back {turns}", False, turns)
-            await transact(f"committed {turns}", True, turns)
-            committed.append(f"committed {turns}")
         await alchemy.dispose()
 
     asyncio.run(main())
-    for turns, n in product(range(6), "ab"):
-        assert queue.state(idempotency_key=f"committed {turns}{n}").state == "PENDING"
-        with pytest.raises(QueueBoxError) as caught:
-            queue.state(idempotency_key=f"rolled back {turns}{n}")
-        assert caught.value.reason == "MESSAGE_NOT_FOUND"
-    if kind == "session":
-        assert sorted(query(url, f"SELECT v FROM {table}")) == committed
-
-
-@pytest.mark.parametrize(("engine", "driver"), ASYNC_DRIVERS[:1])
-@pytest.mark.parametrize("start", [asyncio.create_task, sqlalchemy.util.await_only])
-def test_async_session_enqueues_after_its_commit(url, queue, driver, start):
-    alchemy, started = async_engine(url, driver), []
-
-    async def main():
-        async with async_sessionmaker(alchemy).begin() as session:
-
-            @sqlalchemy.event.listens_for(session.sync_session, "after_commit")
-            def enqueue(_):
-                started.append(start(AsyncClient().queue(queue.name).enqueue_in(session, 1)))
-
-            await session.execute(sqlalchemy.text("SELECT 1"))
-        reference = await started[0] if start is asyncio.create_task else started[0]
-        await alchemy.dispose()
-        return reference
-
-    assert queue.state(idempotency_key=asyncio.run(main())).state == "PENDING"
+    assert [h.data for h in queue.claim(10, wait=60)] == ["committed"]
 
 
 @pytest.mark.parametrize("transaction", [alchemy_connection, alchemy_session, django_atomic])
@@ -805,17 +727,12 @@ def test_no_statement_follows_the_rollback_after_a_sibling_fails(engines, engine
 
 
 @pytest.mark.parametrize("engine", ["postgres"])
-@pytest.mark.parametrize("event", ["commit", "commit and refusal", "cancellation"])
-def test_no_commit_separates_a_completion_from_its_follow_ups(engines, engine, url, table, event):
-    commits = []
-
+def test_cancelled_completion_does_not_commit_without_its_follow_ups(engines, engine, url, table):
     class Cursor(psycopg.AsyncCursor):
-        async def execute(self, *args, **options):
-            await super().execute(*args, **options)
-            if not commits:
-                commits.append(asyncio.create_task(self.connection.commit()))
-                if event == "cancellation":
-                    asyncio.current_task().cancel()
+        async def execute(self, sql, *args, **options):
+            await super().execute(sql, *args, **options)
+            if "complete(" in sql:
+                asyncio.current_task().cancel()
                 await asyncio.sleep(0)
 
     async def main():
@@ -824,16 +741,11 @@ def test_no_commit_separates_a_completion_from_its_follow_ups(engines, engine, u
             queue = client.queue(table)
             sent = await queue.enqueue(1)
             [handle] = await queue.claim(lease=600, wait=60)
-            key = "k" * (300 if "refusal" in event else 1)
-            handle.follow_up(queue, 2, idempotency_key="next", ordering_key=key)
-            [error] = await asyncio.gather(handle.complete_in_async(db), return_exceptions=True)
-            await asyncio.gather(*commits)
-            if event == "commit":
-                assert error is None
-                assert (await queue.state(idempotency_key="next")).state == "PENDING"
-            else:
-                assert commits and error
-                assert (await queue.state(sent.id)).state == "PROCESSING"
+            handle.follow_up(queue, 2)
+            with pytest.raises(asyncio.CancelledError):
+                await asyncio.create_task(handle.complete_in_async(db))
+            await db.commit()
+            assert (await queue.state(sent.id)).state == "PROCESSING"
 
     asyncio.run(main())
 

@@ -17,7 +17,6 @@ from ._batches import Batch, Member
 from ._codecs import Codec, D, R, S, T, decode_result
 from ._codes import MessageState
 from ._handle import BaseHandle
-from ._pinning import pins_transaction
 from ._schedules import Overlap, Schedule, set_policy, timing
 from ._transactions import execute_async
 from ._values import MessageStatus, QueueSettings
@@ -143,15 +142,15 @@ class AsyncQueue(BaseQueue[T, R]):
         """Stops a batch's dead and cancelled members from holding its callbacks."""
         return await wrap_future(self._submit(partial(self._batches.release, key)))
 
-    @pins_transaction
     async def enqueue_in(
         self, connection: object, data: T, **options: Unpack[EnqueueOptions]
     ) -> str:
         """Stores a message when your transaction commits, without contacting the server.
 
         `connection` is an asynchronous psycopg connection, an asyncpg connection or pool,
-        or a SQLAlchemy session, connection or engine. A session is flushed first. With an engine,
-        in autocommit mode or in `after_commit`, the message is committed when the call returns.
+        or a SQLAlchemy session, connection or engine. Threads and tasks must not share a connection
+        or session. A session is flushed first if the message has an ordering key. With an engine
+        or in autocommit mode, the message is committed when the call returns.
         Invalid input raises QueueBoxError, and other database errors come from the driver.
 
         Returns the message's reference, which is its idempotency key: yours, or a generated one.

@@ -21,7 +21,6 @@ from ._claim import Claim, Outcome
 from ._codecs import Codec, D, JsonCodec, T, codec_for, decode, encode, encode_result
 from ._enums import Action
 from ._errors import ClaimLostError, QueueBoxError, claim_lost, invalid, sanitize, unusable
-from ._pinning import pins_transaction
 from ._runtime import V, block
 from ._statements import Work
 from ._transactions import execute, execute_async, rollback_later
@@ -216,9 +215,11 @@ class Job(Generic[T]):
             finally:
                 self._rollback = rollback_later(connection)
 
-    @pins_transaction
     async def complete_in_async(self, connection: object, result: object = None) -> None:
-        """Like `complete_in`, for an asynchronous psycopg or SQLAlchemy connection or session."""
+        """Like `complete_in`, for asyncpg, and for asynchronous psycopg and SQLAlchemy.
+
+        Await it inside the transaction. Tasks must not share a connection or session.
+        """
         with self._transaction(result) as work:
             await execute_async(connection, await asyncio.wrap_future(work))
 

@@ -110,6 +110,8 @@ class Statement:
     sql: str
     parameters: tuple[object, ...] = ()
     completes: bool = False
+    # Whether it enqueues a message with an ordering key.
+    ordered: bool = False
 
 
 @dataclass(repr=False)
@@ -138,7 +140,10 @@ class Work:
             return re.sub(r"\?", lambda _: placeholder.format(next(numbers)), text)
 
         statements = [
-            Statement(sql(_ENQUEUE), _parameters(dialect, m, self.parent)) for m in self.messages
+            Statement(
+                sql(_ENQUEUE), _parameters(dialect, m, self.parent), ordered=bool(m.ordering_key)
+            )
+            for m in self.messages
         ]
         if self.completion:
             *claim, result = self.completion

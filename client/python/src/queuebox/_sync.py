@@ -146,8 +146,9 @@ class Queue(BaseQueue[T, R]):
         """Stores a message when your transaction commits, without contacting the server.
 
         `connection` is a DB-API or Django connection,
-        or a SQLAlchemy session, connection or engine. A session is flushed first. With an engine,
-        in autocommit mode or in `after_commit`, the message is committed when the call returns.
+        or a SQLAlchemy session, connection or engine. Threads and tasks must not share a connection
+        or session. A session is flushed first if the message has an ordering key. With an engine
+        or in autocommit mode, the message is committed when the call returns.
         Invalid input raises QueueBoxError, and other database errors come from the driver.
 
         Returns the message's reference, which is its idempotency key: yours, or a generated one.

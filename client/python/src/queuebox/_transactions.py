@@ -1,4 +1,7 @@
-"""Runs statements in the application's own transaction (E12), with each driver and framework."""
+"""Runs statements in the application's own transaction (E12), with each driver and framework.
+
+Objects are recognized by their attributes, because tracing libraries wrap them in other classes.
+"""
 
 import asyncio
 import inspect
@@ -8,13 +11,6 @@ from contextlib import closing, contextmanager, nullcontext, suppress
 from typing import Any
 
 from ._errors import claim_lost, invalid
-from ._pinning import (
-    LockedPsycopg,
-    PinnedSqlAlchemy,
-    current_transaction,
-    has_committed,
-    is_instance,
-)
 from ._statements import LOST, Dialect, Statement, Work, add_remedy, convert_error
 
 # The dialect and placeholder of each driver, by package name.
@@ -52,6 +48,7 @@ _ABORT: dict[Dialect, tuple[str, ...]] = {
 }
 
 _AUTOCOMMIT = "is in autocommit mode; turn it off or begin a transaction"
+_COMMITTED = "has committed; enqueue in before_commit, or pass the engine in after_commit"
 _POOL = "is a pool of connections; complete the message in a transaction"
 _SAVEPOINT = (
     "is in a savepoint, whose rollback would let the other writes commit without the completion; "
@@ -61,38 +58,43 @@ _SAVEPOINT = (
 
 def execute(connection: Any, work: Work) -> None:
     """Does the work with a DB-API or Django connection, or with SQLAlchemy."""
-    if is_instance(connection, "sqlalchemy.orm", "scoped_session"):
-        connection = connection()
-    if is_instance(connection, "sqlalchemy.orm", "Session"):
+    connection = _unscoped(connection)
+    if _is_async(connection):
+        _execute(connection, work)  # It refuses the connection, except in a test.
+    elif hasattr(connection, "get_bind"):
         _execute_in_session(connection, work)
-    elif is_instance(connection, "sqlalchemy", "Engine"):
+    elif hasattr(connection, "raw_connection"):
         _execute_alone(connection, work)
     else:
         _execute(connection, work)
 
 
+def _unscoped(connection: Any) -> Any:
+    """Returns the current session of a SQLAlchemy scoped session, or else its argument."""
+    return connection() if hasattr(connection, "session_factory") else connection
+
+
+def _is_async(connection: Any) -> bool:
+    return inspect.iscoroutinefunction(getattr(connection, "commit", None)) or any(
+        hasattr(connection, name) for name in ("fetchval", "sync_engine", "run_sync")
+    )
+
+
 def _execute_in_session(session: Any, work: Work) -> None:
+    from sqlalchemy import exc
+
     def flush() -> None:
-        if not getattr(session, "_flushing", False):  # The caller may be a listener of the flush.
+        # A listener of a flush must not begin another. SQLAlchemy has no public way to tell.
+        if not getattr(session, "_flushing", False):
             session.flush()
 
-    transaction = current_transaction(session)
-    if work.completion or not has_committed(transaction):
-        _execute(session.connection(), work, flush)
-    elif transaction.nested:  # after_commit also follows the release of a savepoint.
-        _execute(transaction.parent.connection(None), work)
-    else:
-        # In after_commit, the session refuses statements but still holds its connection. Waiting
-        # for a second one could exhaust the pool.
-        bind = session.get_bind()
-        connection = transaction._connections.get(bind, [bind])[0]
-        if is_instance(connection, "sqlalchemy", "Engine"):
-            _execute_alone(connection, work)
-        elif connection.in_transaction():  # The session has joined an outer transaction.
-            _execute(connection, work)
-        else:
-            with connection.begin():
-                _execute(connection, work)
+    try:
+        connection = session.connection()
+    except exc.InvalidRequestError as error:
+        if session.is_active or isinstance(error, exc.PendingRollbackError):
+            raise
+        raise invalid("connection", _COMMITTED) from error
+    _execute(connection, work, flush)
 
 
 def _execute_alone(engine: Any, work: Work) -> None:
@@ -104,7 +106,8 @@ def _execute_alone(engine: Any, work: Work) -> None:
 
 def _execute(connection: Any, work: Work, flush: Callable[[], None] = lambda: None) -> None:
     if work.record:
-        flush()
+        if any(message.ordering_key for message in work.messages):
+            flush()
         work.record(connection)
         return
     executor = _executor(connection, work.options.dialect)
@@ -114,7 +117,7 @@ def _execute(connection: Any, work: Work, flush: Callable[[], None] = lambda: No
         for statement in work.statements(executor.dialect, executor.placeholder):
             # Pending writes must take their row locks before a message takes its place in the
             # order. A completion goes first, because its lock protects the claim.
-            if not statement.completes:
+            if statement.ordered:
                 flush()
             found = executor.run(statement)
             # The other databases raise an error for a lost claim.
@@ -133,11 +136,8 @@ def _execute(connection: Any, work: Work, flush: Callable[[], None] = lambda: No
 
 def rollback_later(connection: Any) -> Callable[[], None]:
     """Returns a function that rolls back SQLAlchemy's current transaction, if it is still open."""
-    if is_instance(connection, "sqlalchemy.orm", "scoped_session"):
-        connection = connection()
-    known = is_instance(connection, "sqlalchemy.orm", "Session") or is_instance(
-        connection, "sqlalchemy", "Connection"
-    )
+    connection = _unscoped(connection)
+    known = hasattr(connection, "get_transaction") and not _is_async(connection)
     transaction = known and connection.get_transaction()
 
     def rollback() -> None:
@@ -148,34 +148,30 @@ def rollback_later(connection: Any) -> Callable[[], None]:
     return rollback
 
 
-async def execute_async(pinned: Any, work: Work) -> None:
-    """Does the work with asyncpg, psycopg or SQLAlchemy. See `pins_transaction`."""
-    if isinstance(pinned, PinnedSqlAlchemy):
-        await pinned.run(lambda target: execute(target, work))
+async def execute_async(connection: Any, work: Work) -> None:
+    """Does the work with asyncpg, psycopg or SQLAlchemy."""
+    sqlalchemy_types = ("AsyncSession", "AsyncConnection", "async_scoped_session")
+    if work.record and not is_instance(connection, "sqlalchemy.ext.asyncio", *sqlalchemy_types):
+        work.record(connection)  # It may be a mock, which has every attribute.
         return
-    pinned.check()
-    connection = pinned.connection
-    if is_instance(connection, "sqlalchemy.ext.asyncio", "AsyncEngine"):
-        from sqlalchemy.util import greenlet_spawn
-
-        await greenlet_spawn(execute, connection.sync_engine, work)
-    elif work.record:
-        work.record(connection)
-    elif is_instance(connection, "asyncpg", "Connection", "Pool"):
-        if work.completion and is_instance(connection, "asyncpg", "Pool"):
+    connection = _unscoped(connection)
+    if hasattr(connection, "run_sync"):  # a SQLAlchemy session or connection
+        await connection.run_sync(execute, work)
+    elif hasattr(connection, "sync_engine"):
+        if work.completion:
+            raise invalid("connection", _POOL)
+        async with connection.begin() as own:
+            await own.run_sync(execute, work)
+    elif hasattr(connection, "fetchval"):  # an asyncpg connection or pool
+        if work.completion and not hasattr(connection, "is_in_transaction"):
             raise invalid("connection", _POOL)
         if work.completion and not connection.is_in_transaction():
             raise invalid("connection", _AUTOCOMMIT)
-        # asyncpg has no queue, so it refuses a COMMIT until the last statement has ended.
         await _execute_postgres(lambda s: connection.execute(s.sql, *s.parameters), "${}", work)
-    elif is_instance(connection, "psycopg", "AsyncConnection"):
+    elif hasattr(connection, "pgconn") and _is_async(connection):  # psycopg
         if work.completion:
             _require_transaction(connection)
-        # The lock keeps another task's COMMIT from coming between two statements.
-        async with connection.lock:
-            pinned.check()
-            cursor = connection.cursor_factory(LockedPsycopg(connection))
-            await _execute_postgres(lambda s: cursor.execute(s.sql, s.parameters), "%s", work)
+        await _execute_postgres(lambda s: connection.execute(s.sql, s.parameters), "%s", work)
     else:
         raise invalid(
             "connection",
@@ -322,11 +318,9 @@ class _DjangoExecutor(_Executor):
 
 
 def _executor(connection: Any, dialect: Dialect | None) -> _Executor:
-    if inspect.iscoroutinefunction(getattr(connection, "commit", None)) or is_instance(
-        connection, "asyncpg", "Connection"
-    ):
+    if _is_async(connection):
         raise invalid("connection", "is asynchronous; use AsyncClient or Job.complete_in_async")
-    if is_instance(connection, "sqlalchemy", "Connection"):
+    if hasattr(connection, "exec_driver_sql"):
         return _SqlAlchemyExecutor(connection, dialect)
     if is_django(connection):
         return _DjangoExecutor(connection, dialect)
@@ -334,9 +328,12 @@ def _executor(connection: Any, dialect: Dialect | None) -> _Executor:
 
 
 def is_django(connection: object) -> bool:
-    return is_instance(
-        connection, "django.db.backends.base.base", "BaseDatabaseWrapper"
-    ) or is_instance(connection, "django.utils.connection", "ConnectionProxy")
+    return hasattr(connection, "in_atomic_block")
+
+
+def is_instance(value: object, module: str, *classes: str) -> bool:
+    """Like isinstance, for the classes of an optional package, which it does not import."""
+    return isinstance(value, tuple(getattr(sys.modules.get(module), c, ()) for c in classes))
 
 
 @contextmanager
@@ -352,6 +349,8 @@ def _converting_errors(dialect: Dialect) -> Iterator[None]:
 
 def _package(connection: Any) -> str:
     """Returns the driver's package name, also for a subclass or a transparent proxy."""
+    if hasattr(connection, "pgconn"):
+        return "psycopg"
     packages: list[str] = [c.__module__.partition(".")[0] for c in connection.__class__.__mro__]
     return next((package for package in packages if package in _DRIVERS), packages[0])
 

@@ -24,9 +24,8 @@ from ._enums import Action
 from ._errors import claim_lost, sanitize, unusable
 from ._handler import NOT_COMMITTED, Handler, Middleware
 from ._job import Job, encode_checkpoint
-from ._pinning import is_instance
 from ._statements import SqlOptions, Work, set_reference
-from ._transactions import is_django
+from ._transactions import is_django, is_instance
 from ._transport import Observer
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import DeclareQueueResponse, EnqueueRequest, EnqueueResponse

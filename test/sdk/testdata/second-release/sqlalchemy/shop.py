@@ -53,7 +53,8 @@ def create_order_in(way):
             with session.begin_nested():
                 orders.enqueue_in(session, data)
         elif way in ("before_commit", "after_commit"):
-            event.listen(session, way, lambda session: orders.enqueue_in(session, data))
+            target = session if way == "before_commit" else engine
+            event.listen(session, way, lambda _: orders.enqueue_in(target, data))
         check_stock()
     if way == "engine":
         orders.enqueue_in(engine, data)
