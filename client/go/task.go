@@ -25,6 +25,9 @@ func NewTask[T, Q any](q *Queue[Q], name string) *Queue[T] {
 	return &Queue[T]{client: q.client, name: q.name, codec: q.codec, task: name, settings: q.settings}
 }
 
+// Task returns the name that was passed to [NewTask], or "" for a plain queue.
+func (q *Queue[T]) Task() string { return q.task }
+
 // Task returns the name of the message's task, or "" if it has none. See [NewTask].
 func (m *Message) Task() string { return m.Attributes[taskAttribute] }
 

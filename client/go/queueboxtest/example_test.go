@@ -73,3 +73,23 @@ func ExampleRecorder() {
 	fmt.Println(addresses)
 	// Output: [ada@example.com]
 }
+
+func ExampleDecode() {
+	recorder := queueboxtest.NewRecorder()
+	defer recorder.Close()
+	mail := queuebox.NewQueue[string](recorder.Client, "mail")
+	welcome := queuebox.NewTask[string](mail, "welcome")
+	receipt := queuebox.NewTask[string](mail, "receipt")
+
+	_, _ = mail.Enqueue(context.Background(), "a")
+	_, _ = welcome.Enqueue(context.Background(), "b")
+	_, _ = receipt.Enqueue(context.Background(), "c")
+
+	fmt.Println(queueboxtest.Decode(mail, recorder.Messages()))
+	fmt.Println(queueboxtest.Decode(welcome, recorder.Messages()))
+	fmt.Println(queueboxtest.Decode(queuebox.NewTask[string](mail, queuebox.AnyTask), recorder.Messages()))
+	// Output:
+	// [a] <nil>
+	// [b] <nil>
+	// [b c] <nil>
+}

@@ -66,12 +66,12 @@ func (r *Recorder) Context(ctx context.Context) context.Context { return faketx.
 // Messages returns the messages enqueued so far, in order.
 func (r *Recorder) Messages() []Message { return r.log.messages() }
 
-// Decode selects the messages whose destination is q and returns their payloads, decoded with the
-// codec of q.
+// Decode selects the messages that a handler of q would receive, by their queue and task. It returns
+// their payloads, decoded with the codec of q.
 func Decode[T any](q *queuebox.Queue[T], messages []Message) ([]T, error) {
 	var payloads []T
 	for i, m := range messages {
-		if m.Queue == q.Name() {
+		if m.Queue == q.Name() && selects(q.Task(), m) {
 			var data T
 			if err := q.Codec().Unmarshal(m.Payload, &data); err != nil {
 				return nil, fmt.Errorf("queueboxtest: decode message %d: %w", i, err)
@@ -80,6 +80,12 @@ func Decode[T any](q *queuebox.Queue[T], messages []Message) ([]T, error) {
 		}
 	}
 	return payloads, nil
+}
+
+// selects reports whether the handler of a task receives m.
+func selects(task string, m Message) bool {
+	own := (&queuebox.Message{Attributes: m.Attributes}).Task()
+	return own == task || own != "" && task == queuebox.AnyTask
 }
 
 func (l *messageLog) respond(req any) proto.Message {

@@ -395,3 +395,11 @@ def test_a_max_delay_error_names_only_its_own_cause():
     with pytest.raises(QueueBoxError, match=r"at least delay \(2\.5 seconds\)") as short:
         offline.enqueue(1, ordering_key="k", replace_pending=True, delay=2.5, max_delay=1)
     assert "replace_pending" not in str(short.value)
+
+
+def test_recorded_messages_name_their_task():
+    client = Client("127.0.0.1:1")
+    with record_enqueues(client) as recorded:
+        client.queue("q").enqueue(1)
+        client.queue("q").task("receipt").enqueue(1)
+    assert [message.task for message in recorded] == ["", "receipt"]

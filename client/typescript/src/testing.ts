@@ -19,6 +19,8 @@ import * as v from "./validate.js";
 /** A message that the code under test enqueued. */
 export interface RecordedMessage {
   queue: string;
+  /** The name of its task, if it has one. */
+  task?: string;
   data: unknown;
   options: EnqueueOptions;
 }
@@ -161,5 +163,6 @@ export async function runHandler<Data, Result, Input>(
 }
 
 function record({ queue, data, options }: Outgoing): RecordedMessage {
-  return { queue, data, options };
+  const task = options.attributes?.[taskAttribute];
+  return { queue, ...(task && { task }), data, options };
 }

@@ -426,3 +426,13 @@ test("the source has no import cycle, even among types", () => {
   }
   assert.ok(checked.has(join("src", "index.ts")));
 });
+
+test("recorded messages name their task", async () => {
+  const fake = new TestClient();
+  await fake.queue("q").enqueue(1);
+  await fake.queue("q").task("receipt").enqueue(1);
+  assert.deepEqual(
+    fake.enqueued.map(({ task }) => task),
+    [undefined, "receipt"],
+  );
+});

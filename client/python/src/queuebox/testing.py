@@ -27,6 +27,7 @@ from ._job import Job, encode_checkpoint
 from ._statements import SqlOptions, Work, set_reference
 from ._transactions import is_django, is_instance
 from ._transport import Observer
+from ._values import TASK_ATTRIBUTE
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import DeclareQueueResponse, EnqueueRequest, EnqueueResponse
 from .v1.worker_service_pb2 import RenewRequest
@@ -48,6 +49,11 @@ class Recorded:
     queue: str
     data: Any
     options: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def task(self) -> str:
+        """The name of the message's task, or an empty string."""
+        return str(self.options.get("attributes", {}).get(TASK_ATTRIBUTE, ""))
 
 
 @dataclass
