@@ -98,7 +98,7 @@ func (r *run) timeOut(ctx context.Context, h *Handle, timeout time.Duration) {
 	h.cancelHandler(cause)
 	var retry func()
 	retry = func() {
-		_, err := h.retry(ctx, cause.Error(), 0)
+		_, err := h.retry(ctx, "", cause.Error(), 0)
 		if errors.Is(err, ErrAlreadySettled) {
 			h.whenHeld(retry) // the handler has just begun its own settlement, which may fail
 		} else if err != nil {
@@ -148,7 +148,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 			return
 		}
 	default:
-		settled, err = h.retry(ctx, d.Text, d.Delay)
+		settled, err = h.retry(ctx, d.Code, d.Text, d.Delay)
 	}
 	if d.Err != nil {
 		attributes := logAttributes(h, d)
@@ -172,7 +172,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 	if _, followUps := h.output(); d.Action == decision.Complete && len(followUps) > 0 && unstorable(err) {
 		_, err = h.deadLetter(ctx, ReasonCodeInvalidFollowUp, err.Error())
 	} else {
-		_, err = h.retry(ctx, err.Error(), 0)
+		_, err = h.retry(ctx, "", err.Error(), 0)
 	}
 	if err != nil {
 		r.logSettleError(h, err)
@@ -238,7 +238,7 @@ func logAttributes(h *Handle, d *decision.Decision) []any {
 	if d.Code != ReasonCodeDecodeError { // a decoder's error may quote the payload
 		attributes = append(attributes, "error", d.Text)
 	}
-	if d.Action == decision.DeadLetter {
+	if d.Code != "" {
 		attributes = append(attributes, "reason_code", d.Code)
 	}
 	return attributes

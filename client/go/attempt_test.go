@@ -239,7 +239,7 @@ func TestK11_NilResultIsNotStoredAndDecodeErrorIsNotLogged(t *testing.T) {
 		NewResultQueue[int, *int](c, "q").Handle(w, func(context.Context, *Job[int]) (*int, error) { return nil, nil })
 		runFor(t, time.Second, w)
 		require.Empty(t, f.seen("complete")[0].req.(*queueboxv1.CompleteRequest).GetResult())
-		decoderText := f.seen("dead-letter")[0].req.(*queueboxv1.DeadLetterRequest).GetError()
+		decoderText := f.seen("retry")[0].req.(*queueboxv1.RetryRequest).GetError()
 		require.Zero(t, log.count(decoderText), "a decoder's error may quote the payload")
 	})
 }

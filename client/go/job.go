@@ -2,11 +2,13 @@ package queuebox
 
 import (
 	"context"
+
+	"github.com/queuebox/queuebox/client/go/internal/decision"
 )
 
-// ReasonCodeDecodeError is the reason code of a message that was dead-lettered because its payload
-// could not be decoded.
-const ReasonCodeDecodeError = "decode_error"
+// ReasonCodeDecodeError is the reason code of a message that failed because its payload could not
+// be decoded.
+const ReasonCodeDecodeError = decision.CodeDecodeError
 
 // ReasonCodeInvalidFollowUp is the reason code of a message that was dead-lettered because its
 // handler succeeded with a follow-up that can never be stored.
@@ -30,7 +32,7 @@ type Job[T any] struct {
 // JobHandler processes one job. Returning nil completes the message. Errors, panics and ctx are
 // treated as for a [Handler].
 //
-// If the payload cannot be decoded, the worker dead-letters the message with
+// If the payload cannot be decoded, the worker retries the message with
 // [ReasonCodeDecodeError] and does not call the handler. If a follow-up can never be stored, the
 // worker dead-letters the message with [ReasonCodeInvalidFollowUp].
 type JobHandler[T any] func(ctx context.Context, job *Job[T]) error
@@ -54,7 +56,7 @@ func (q *Queue[T]) decoding(handler JobHandler[T]) Handler {
 	return func(ctx context.Context, h *Handle) error {
 		job, err := q.decode(h)
 		if err != nil {
-			return Reject(ReasonCodeDecodeError, err)
+			return &decision.DecodeError{Err: err}
 		}
 		return handler(ctx, job)
 	}

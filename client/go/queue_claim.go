@@ -15,7 +15,7 @@ const maxSkipped = 100
 // for waiting, renewal and errors.
 //
 // Claim returns the messages that a handler of q would receive, and treats the others as a [Worker]
-// does: it dead-letters a payload that cannot be decoded, and returns the message of another task
+// does: it retries a payload that cannot be decoded, and returns the message of another task
 // to the queue. To consume several tasks of one queue, use a Worker. After 100 such messages,
 // Claim returns nothing if o.Wait has passed.
 func (q *Queue[T]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error) {
@@ -68,15 +68,15 @@ func (q *Queue[T]) accept(ctx context.Context, h *Handle) *Job[T] {
 		if v := recover(); v != nil {
 			cause := &panicError{panicText(v)}
 			q.client.logger.ErrorContext(ctx, "decoder panicked", "queue", q.name, "message_id", h.message.ID, "error", cause)
-			_, err := h.retry(ctx, cause.Error()+errtext.PanicFrames(), 0)
+			_, err := h.retry(ctx, "", cause.Error()+errtext.PanicFrames(), 0)
 			h.abandonAfter(ctx, err)
 		}
 	}()
 	job, err := q.decode(h)
 	if err != nil {
 		// A decoder's error may quote the payload, so it is not logged.
-		q.client.logger.WarnContext(ctx, "cannot decode the payload; dead-lettering the message", "queue", q.name, "message_id", job.ID)
-		_, err = h.DeadLetter(ctx, ReasonCodeDecodeError, err)
+		q.client.logger.WarnContext(ctx, "cannot decode the payload; retrying the message", "queue", q.name, "message_id", job.ID)
+		_, err = h.retry(ctx, ReasonCodeDecodeError, errtext.Describe(err), 0)
 		h.abandonAfter(ctx, err)
 		return nil
 	}

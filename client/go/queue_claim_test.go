@@ -21,8 +21,8 @@ func TestATypedClaimReturnsOnlyWhatItsHandlerWouldReceive(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, jobs, 1)
 		require.Equal(t, 17, jobs[0].Data)
-		dead := f.seen("dead-letter")[0].req.(*queueboxv1.DeadLetterRequest)
-		require.Equal(t, ReasonCodeDecodeError, dead.GetReasonCode())
+		retried := f.seen("retry")[0].req.(*queueboxv1.RetryRequest)
+		require.Equal(t, ReasonCodeDecodeError, retried.GetReasonCode())
 		released := f.seen("release")[0].req.(*queueboxv1.ReleaseRequest)
 		require.Equal(t, `no handler for task "other"`, released.GetUnhandledError())
 

@@ -90,11 +90,13 @@ func (h *Handle) Complete(ctx context.Context) (Settled, error) {
 // policy sets the delay, unless cause comes from [RetryAfter]. See [Handle.Complete] for errors.
 func (h *Handle) Retry(ctx context.Context, cause error) (Settled, error) {
 	d := decision.ForRetry(cause)
-	return h.retry(ctx, d.Text, d.Delay)
+	return h.retry(ctx, d.Code, d.Text, d.Delay)
 }
 
-func (h *Handle) retry(ctx context.Context, text string, delay time.Duration) (Settled, error) {
-	req := &queueboxv1.RetryRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, Error: wireText(text)}
+func (h *Handle) retry(ctx context.Context, reasonCode, text string, delay time.Duration) (Settled, error) {
+	req := &queueboxv1.RetryRequest{
+		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, ReasonCode: reasonCode, Error: wireText(text),
+	}
 	if delay != 0 {
 		req.DelayMs = compat.New(max(milliseconds(delay), 0))
 	}

@@ -22,8 +22,8 @@ func (s *scenario) besideNeighbor(test func(*driver)) {
 func undecodablePayload(s *scenario) {
 	s.besideNeighbor(func(d *driver) {
 		for _, id := range s.enqueuePayloads(`[{"do":`, "\xff\xfe\x00", "[] trailing text", strings.Repeat("[", 100_000)) {
-			m := s.ends("an undecodable payload is dead-lettered", "DEAD after REJECTED", id)
-			s.Equal("decode_error", m.GetReasonCode())
+			m := s.ends("an undecodable payload is retried", "PENDING after RETRIED", id)
+			s.Equal("decode_error", m.GetReasonCode(), "an undecodable payload has a reason code")
 			s.NotEmpty(m.GetLastError(), "the decoder's error is stored")
 			s.Empty(d.events("started", id), "the handler does not see an undecodable payload")
 		}

@@ -94,7 +94,7 @@ var scenarios = []struct {
 	{"CheckpointLostClaimOfIsolatedHandler", parallel, checkpointLostClaim(true), hidesLostCheckpoint},
 	{"Schedules", parallel, schedules, dropsTimeZone},
 	{"ThousandHandlers", heavy, thousandHandlers, renewsOneByOne},
-	{"UndecodablePayload", parallel, undecodablePayload, retriesUndecodablePayload},
+	{"UndecodablePayload", parallel, undecodablePayload, omitsDecodeError},
 	{"HandlerErrors", parallel, handlerErrors, crashesOnErrorText},
 	{"ErrorCauses", parallel, errorCauses, dropsCauses},
 	{"DroppedResults", parallel, droppedResults, dropsFollowUpsWithResult},

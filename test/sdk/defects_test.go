@@ -173,8 +173,8 @@ func renewsOneByOne(s *scenario) defect {
 	}}
 }
 
-func retriesUndecodablePayload(s *scenario) defect {
-	return defect{failure: "an undecodable payload is dead-lettered", wire: retryInstead[*pb.DeadLetterRequest](s)}
+func omitsDecodeError(*scenario) defect {
+	return defect{failure: "an undecodable payload has a reason code", wire: each(func(r *pb.RetryRequest) { r.ReasonCode = "" })}
 }
 
 func crashesOnErrorText(s *scenario) defect {

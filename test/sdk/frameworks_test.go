@@ -68,6 +68,7 @@ func TestFrameworks(t *testing.T) {
 					a.stage("Failures", func(a *application) { a.exercise(p) })
 					if overlay, ok := overlays[variant]; ok {
 						a.stage("SecondRelease", func(a *application) {
+							a.addEnum(page.name, &building)
 							a.rollOut(p, a.buildRelease(overlay, &building), page.keywordArguments)
 						})
 					}

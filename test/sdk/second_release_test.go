@@ -20,6 +20,8 @@ import (
 )
 
 const (
+	// firstReleases holds a script for each page, which gives its payload an enum with one value.
+	firstReleases  = "testdata/first-release"
 	secondReleases = "testdata/second-release"
 
 	// The max_attempts that each release declares.
@@ -29,6 +31,8 @@ const (
 	// receiptItem is ordered only from the second release's POST /orders, so that its orders are
 	// those that need a receipt.
 	receiptItem = "cake"
+	// courierItem is sent with the enum value that the second release adds.
+	courierItem = "ice"
 	backlogSize = 3
 )
 
@@ -57,6 +61,14 @@ func entriesOf(dir string) (paths []string) {
 		paths = append(paths, filepath.Join(dir, entry.Name()))
 	}
 	return paths
+}
+
+// addEnum continues with a copy of the project whose payload has an enum.
+func (a *application) addEnum(page string, building *sync.Mutex) {
+	script, err := os.ReadFile(filepath.Join(firstReleases, page+".sh"))
+	require.NoError(a.t, err)
+	a.release = a.buildRelease(nil, building)
+	a.setUp(string(script), building)
 }
 
 // buildRelease applies an overlay to a copy of the project.
@@ -124,10 +136,34 @@ func (a *application) rollOut(p project, second release, keywordArguments bool) 
 	a.stop(syscall.SIGTERM, old...)
 
 	a.release = second
-	a.deploy(p)
+	current = a.deploy(p)
 	a.requirePolicy(secondMaxAttempts, receiptItem, "the second release returned")
 	a.requireShipped("the second release returned")
 	a.requireReceipts("the second release returned")
+
+	a.withoutServer(func() {
+		a.requireStored("/orders/savepoint", courierItem, 1)
+		a.stop(syscall.SIGKILL, current...)
+	})
+	a.release = first
+	old = a.deploy(p)
+	a.requireEnumRetried(keywordArguments)
+	a.stop(syscall.SIGTERM, old...)
+	a.release = second
+	a.deploy(p)
+	a.requireShipped("the second release took over a new enum value")
+}
+
+// requireEnumRetried waits until the message with the new enum value has failed.
+func (a *application) requireEnumRetried(keywordArguments bool) {
+	var left []*pb.Message
+	a.until("the first release to fail on a new enum value", func() bool {
+		left = a.unfinished()
+		return len(left) == 1 && left[0].GetLastError() != ""
+	})
+	if !keywordArguments { // a function converts its own arguments
+		require.Equal(a.t, "decode_error", left[0].GetReasonCode(), left[0].GetLastError())
+	}
 }
 
 func (a *application) orderBacklog(item string) {
@@ -174,7 +210,7 @@ func (a *application) requireStored(path, item string, messages int) {
 
 	require.Equalf(a.t, 2, a.post(path, item)/100, "%s succeeds without the server", path)
 	require.Lenf(a.t, a.rows("SELECT id FROM orders"), orders+1, "%s stores its order", path)
-	// An enqueue that the request does not await may finish after the response.
+	// The enqueue of a background task may finish after the response.
 	a.until(path+" to store its messages", func() bool { return a.waitingRows() >= waiting+messages })
 	require.Equalf(a.t, waiting+messages, a.waitingRows(), "%s stores each message once", path)
 }

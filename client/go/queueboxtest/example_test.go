@@ -31,7 +31,7 @@ func ExampleRunMessage() {
 	fmt.Println(got.Outcome, got.ReasonCode, got.Error)
 	// Output:
 	// COMPLETED "Hello, Ada (attempt 3)"
-	// DEAD decode_error unexpected end of JSON input
+	// RETRIED decode_error unexpected end of JSON input
 	// caused by: *json.SyntaxError: unexpected end of JSON input
 }
 

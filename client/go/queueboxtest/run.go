@@ -27,10 +27,12 @@ type Report struct {
 	// Outcome is one of:
 	//   - OutcomeCompleted, if the handler succeeded.
 	//   - OutcomeReleased, if the handler returned [queuebox.Snooze].
-	//   - OutcomeDead, if the handler returned [queuebox.Reject] or the payload was undecodable.
-	//   - OutcomeRetried, if the handler returned any other error or panicked.
+	//   - OutcomeDead, if the handler returned [queuebox.Reject].
+	//   - OutcomeRetried, if the handler returned any other error or panicked, or the payload was
+	//     undecodable.
 	Outcome queuebox.Outcome
-	// Error is the text of the handler's error or panic, and ReasonCode is the code from Reject.
+	// Error is the text of the handler's error or panic, and ReasonCode is the code from Reject
+	// or [queuebox.ReasonCodeDecodeError].
 	Error, ReasonCode string
 	// Delay is the delay from RetryAfter or Snooze.
 	Delay time.Duration
@@ -184,7 +186,12 @@ func (d *delivery) respond(req any) proto.Message {
 		}
 		return resp
 	case *queueboxv1.RetryRequest:
-		d.settlement = Report{Outcome: queuebox.OutcomeRetried, Error: req.GetError(), Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
+		d.settlement = Report{
+			Outcome:    queuebox.OutcomeRetried,
+			Error:      req.GetError(),
+			ReasonCode: req.GetReasonCode(),
+			Delay:      time.Duration(req.GetDelayMs()) * time.Millisecond,
+		}
 		return &queueboxv1.RetryResponse{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_RETRIED}
 	case *queueboxv1.DeadLetterRequest:
 		d.settlement = Report{Outcome: queuebox.OutcomeDead, Error: req.GetError(), ReasonCode: req.GetReasonCode()}

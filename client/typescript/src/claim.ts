@@ -1,10 +1,10 @@
 import type { Encoding } from "./encoding.js";
-import { errorReport, errorText } from "./errors.js";
+import { errorReport } from "./errors.js";
 import type { Handle } from "./handle.js";
 import { ActiveJob, JobState, type Job } from "./job.js";
 import type { LeaseThread } from "./lease-thread.js";
 import type { SettleOutcome } from "./message.js";
-import { deadLetter } from "./outcomes.js";
+import { deadLetter, decodeFailure } from "./outcomes.js";
 import * as v from "./validate.js";
 
 export interface ClaimOptions {
@@ -60,8 +60,8 @@ export async function claim<Data, Result>(
       const data = await queue.payloads.decode("payload", handle.payload);
       claims.set(handle, toClaim(handle, data, new JobState(queue.results, handle, handle)));
     } catch (error) {
-      handle.warn("the payload cannot be decoded; dead-lettering the message");
-      await handle.finish(deadLetter("decode_error", errorText(error)));
+      handle.warn("the payload cannot be decoded; retrying the message");
+      await handle.finish(decodeFailure(error));
     }
   }
   for (let uncertain; (uncertain = handles.filter((handle) => handle.uncertain)).length > 0;) {

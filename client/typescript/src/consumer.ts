@@ -206,7 +206,7 @@ export class Consumer {
 
     if (kind === "undecodable") {
       // The decoder's text is not logged, because it can quote the payload.
-      handle.warn("the payload cannot be decoded; dead-lettering the message");
+      handle.warn("the payload cannot be decoded; retrying the message");
     } else if (kind === "failed" && !handle.cause) {
       handle.warn(`the handler failed: ${errorReport(thrown)}`, "error");
     }

@@ -1,9 +1,9 @@
 import { AsyncResource } from "node:async_hooks";
 import type { Encoding } from "./encoding.js";
-import { errorReport, errorText } from "./errors.js";
+import { errorReport } from "./errors.js";
 import { ActiveJob, type Job, type JobState } from "./job.js";
 import type { Completion, Failure, MessageInfo } from "./message.js";
-import { deadLetter, requestedBy } from "./outcomes.js";
+import { decodeFailure, requestedBy } from "./outcomes.js";
 
 /**
  * Handles one message. Returning completes it and stores the value, unless that is null or
@@ -40,7 +40,7 @@ export async function execute<Data>(
   try {
     job = ActiveJob.create(info, await payloads.decode("payload", payload), state);
   } catch (thrown) {
-    return { kind: "undecodable", action: deadLetter("decode_error", errorText(thrown)), thrown };
+    return { kind: "undecodable", action: decodeFailure(thrown), thrown };
   }
   // A schema can be asynchronous, and take any time.
   if (payloads.schema && (await state.handle?.ready()) === false) {

@@ -212,7 +212,7 @@ export interface Destination<Input> {
 
 /** A settlement other than a completion. */
 export type Failure =
-  | { type: "retry"; error: string; delayMs?: number }
+  | { type: "retry"; error: string; reasonCode?: string; delayMs?: number }
   | { type: "dead-letter"; error: string; reasonCode: string }
   | { type: "release"; delayMs?: number; unhandledError?: string };
 

@@ -53,6 +53,11 @@ export function deadLetter(code: string, error: string): Failure {
   return { type: "dead-letter", reasonCode: sanitize(String(code), 255), error };
 }
 
+/** Retries a message whose payload cannot be decoded, so that a newer worker can take it. */
+export function decodeFailure(error: unknown): Failure {
+  return { type: "retry", reasonCode: "decode_error", error: errorText(error) };
+}
+
 /** Marks an error in a follow-up, which another attempt would only repeat. */
 export function invalidFollowUp(error: unknown): unknown {
   attach(error as Error, deadLetter("invalid_follow_up", errorText(error)));

@@ -69,7 +69,7 @@ export interface TaskOptions<Data, Result, Input = Data> {
   resultCodec?: Codec<Result>;
   /**
    * A validator that implements https://standardschema.dev. Enqueuing an invalid payload fails.
-   * A worker that receives one dead-letters it with the code `decode_error`.
+   * A worker that receives one retries it with the code `decode_error`.
    */
   schema?: StandardSchemaV1<Input, Data>;
   /** Validates results. A worker completes the message without an invalid one. */
@@ -521,7 +521,7 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> extends Task<
 
   /**
    * Claims messages without a Worker. Each claim is renewed, and keeps the process alive, until you
-   * settle it. Undecodable messages are dead-lettered and omitted. The result can be empty.
+   * settle it. Undecodable messages are retried and omitted. The result can be empty.
    */
   claim(options: ClaimOptions = {}): Promise<Claim<Data, Result>[]> {
     return claim(this.client.thread, this, options);

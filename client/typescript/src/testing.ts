@@ -69,7 +69,7 @@ export interface RunResult<Result> {
   followUps: RecordedMessage[];
   /** The error text that the server would store. */
   error?: string;
-  /** The code of a dead letter, or `result_dropped` if the result cannot be stored. */
+  /** The code of a dead letter, `decode_error`, or `result_dropped` if the result cannot be stored. */
   reasonCode?: string;
   delayMs?: number;
   /** The checkpoint that was stored when the handler ended, if any. */

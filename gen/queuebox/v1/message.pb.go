@@ -526,8 +526,8 @@ type Message struct {
 	// with the admin role; producers read the result with WaitMessage. ListMessages omits this field
 	// unless include_payload is set.
 	Result []byte `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
-	// Reason code that accompanies last_error: the one passed to DeadLetter, "unhandled" after an
-	// unhandled_error, or "result_dropped" after a result_error. A later Retry clears it.
+	// Reason code that accompanies last_error: the one passed to Retry or DeadLetter, "unhandled"
+	// after an unhandled_error, or "result_dropped" after a result_error.
 	ReasonCode string `protobuf:"bytes,21,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// When the message was most recently claimed.
 	ClaimTime *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=claim_time,json=claimTime,proto3" json:"claim_time,omitempty"`

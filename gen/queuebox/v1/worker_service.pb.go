@@ -1107,7 +1107,11 @@ type RetryRequest struct {
 	CheckpointSequence int64 `protobuf:"varint,7,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
 	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
 	// the stored text, and empty clears it.
-	Progress      *string `protobuf:"bytes,8,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
+	Progress *string `protobuf:"bytes,8,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
+	// Code by which operators can filter, at most 255 bytes, stored as reason_code. The SDKs send
+	// "decode_error" for a payload that they cannot decode. The server's own codes, "unhandled" and
+	// "result_dropped", are refused.
+	ReasonCode    string `protobuf:"bytes,9,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1194,6 +1198,13 @@ func (x *RetryRequest) GetCheckpointSequence() int64 {
 func (x *RetryRequest) GetProgress() string {
 	if x != nil && x.Progress != nil {
 		return *x.Progress
+	}
+	return ""
+}
+
+func (x *RetryRequest) GetReasonCode() string {
+	if x != nil {
+		return x.ReasonCode
 	}
 	return ""
 }
@@ -2244,7 +2255,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\rcomplete_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\fcompleteTime\x121\n" +
 	"\x15follow_up_message_ids\x18\x03 \x03(\tR\x12followUpMessageIds\x12;\n" +
 	"\vserver_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\xba\x02\n" +
+	"serverTime\"\xdb\x02\n" +
 	"\fRetryRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
@@ -2257,7 +2268,9 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"checkpoint\x18\x06 \x01(\fH\x01R\n" +
 	"checkpoint\x88\x01\x01\x12/\n" +
 	"\x13checkpoint_sequence\x18\a \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
-	"\bprogress\x18\b \x01(\tH\x02R\bprogress\x88\x01\x01B\v\n" +
+	"\bprogress\x18\b \x01(\tH\x02R\bprogress\x88\x01\x01\x12\x1f\n" +
+	"\vreason_code\x18\t \x01(\tR\n" +
+	"reasonCodeB\v\n" +
 	"\t_delay_msB\r\n" +
 	"\v_checkpointB\v\n" +
 	"\t_progress\"\xee\x01\n" +

@@ -25,7 +25,7 @@ type Settlement struct {
 	HasDelay bool
 	// Error describes the failure behind a retry or dead-letter. It is truncated to 2000 bytes.
 	Error string
-	// ReasonCode is an application-defined category for a dead-letter.
+	// ReasonCode is an application-defined category for a retry or dead-letter.
 	ReasonCode string
 	// Result is stored with a completed message.
 	Result []byte
@@ -135,10 +135,13 @@ func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.
 	only("checkpoint", s.Checkpoint.HasData, storage.ActionRetry, storage.ActionRelease)
 	only("progress", s.Checkpoint.HasProgress, storage.ActionRetry, storage.ActionRelease)
 	only("error", s.Error != "", storage.ActionRetry, storage.ActionDeadLetter)
-	only("reason_code", s.ReasonCode != "", storage.ActionDeadLetter)
+	only("reason_code", s.ReasonCode != "", storage.ActionRetry, storage.ActionDeadLetter)
 	only("result_error", s.ResultError != "", storage.ActionComplete)
 	only("unhandled_error", s.UnhandledError != "", storage.ActionRelease)
 
+	if s.Action == storage.ActionRetry && (s.ReasonCode == api.CodeUnhandled || s.ReasonCode == api.CodeResultDropped) {
+		v.Invalid("reason_code", "is %q, which only the server sets; choose another code", s.ReasonCode)
+	}
 	if s.ResultError != "" {
 		// Storage ignores an empty error, which is what remains of a text of NUL bytes.
 		out.Error = cmp.Or(v.ErrorText("result_error", s.ResultError), "the result was dropped")

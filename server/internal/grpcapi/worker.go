@@ -139,7 +139,8 @@ func fromComplete(r *queueboxv1.CompleteRequest) broker.Settlement {
 func fromRetry(r *queueboxv1.RetryRequest) broker.Settlement {
 	return broker.Settlement{
 		Action: storage.ActionRetry, Queue: r.GetQueue(), Claim: fromClaim(r),
-		Delay: fromMillis(r.GetDelayMs()), HasDelay: r.DelayMs != nil, Error: r.GetError(), Checkpoint: fromCheckpoint(r, r.Progress != nil),
+		Delay: fromMillis(r.GetDelayMs()), HasDelay: r.DelayMs != nil,
+		ReasonCode: r.GetReasonCode(), Error: r.GetError(), Checkpoint: fromCheckpoint(r, r.Progress != nil),
 	}
 }
 

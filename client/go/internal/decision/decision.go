@@ -41,6 +41,15 @@ type RejectError struct {
 func (e *RejectError) Error() string { return e.Err.Error() }
 func (e *RejectError) Unwrap() error { return e.Err }
 
+// CodeDecodeError is the reason code of a DecodeError.
+const CodeDecodeError = "decode_error"
+
+// DecodeError says that a payload cannot be decoded.
+type DecodeError struct{ Err error }
+
+func (e *DecodeError) Error() string { return e.Err.Error() }
+func (e *DecodeError) Unwrap() error { return e.Err }
+
 // SnoozeError is the result of queuebox.Snooze.
 type SnoozeError struct{ Delay time.Duration }
 
@@ -77,6 +86,9 @@ func For(err error) Decision {
 		return Decision{Action: Complete}
 	}
 	d := Decision{Action: Retry, Text: errtext.Describe(err), Err: err}
+	if _, ok := compat.AsType[*DecodeError](err); ok {
+		d.Code = CodeDecodeError
+	}
 	if reject, ok := compat.AsType[*RejectError](err); ok {
 		d.Action = DeadLetter
 		d.Code = reject.Code

@@ -71,6 +71,13 @@ class Unhandled(_Settle):
         self._outcome = Outcome(Action.RELEASE, unhandled_error=error)
 
 
+class _Undecodable(_Settle):
+    def __init__(self, error: QueueBoxError) -> None:
+        super().__init__(error)
+        code = "decode_error"
+        self._outcome = Outcome(Action.RETRY, str(error), code, error_type=code)
+
+
 class Handler:
     """A function with its middleware. Neither `run` nor `run_async` raises an exception."""
 
@@ -169,8 +176,8 @@ def _prepare(job: Job[Any]) -> None:
     try:
         _ = job.data
     except QueueBoxError as error:
-        log.error("dead-lettering %r: %s", job, error)
-        raise Reject("decode_error", error) from None
+        log.error("retrying %r: %s", job, error)
+        raise _Undecodable(error) from None
 
 
 # Iterating over another kind of collection, such as an ORM's query, could run a statement.

@@ -194,7 +194,7 @@ class CompleteResponse(_message.Message):
     def __init__(self, already_settled: bool = ..., complete_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., follow_up_message_ids: _Optional[_Iterable[str]] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class RetryRequest(_message.Message):
-    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "error", "checkpoint", "checkpoint_sequence", "progress")
+    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "error", "checkpoint", "checkpoint_sequence", "progress", "reason_code")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -203,6 +203,7 @@ class RetryRequest(_message.Message):
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     queue: str
     message_id: str
     claim_token: str
@@ -211,7 +212,8 @@ class RetryRequest(_message.Message):
     checkpoint: bytes
     checkpoint_sequence: int
     progress: str
-    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ...) -> None: ...
+    reason_code: str
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ..., reason_code: _Optional[str] = ...) -> None: ...
 
 class RetryResponse(_message.Message):
     __slots__ = ("outcome", "available_time", "already_settled", "server_time")

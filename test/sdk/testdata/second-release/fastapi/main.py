@@ -1,4 +1,5 @@
 from dataclasses import dataclass
+from typing import Literal
 
 from database import Order, Session, Shipment, database, engine
 from fastapi import BackgroundTasks, Body, FastAPI, HTTPException
@@ -11,6 +12,7 @@ from sqlalchemy import text
 class Ship:
     order_id: int
     gift: bool = False
+    carrier: Literal["post", "courier"] = "post"
 
 
 client = AsyncClient()
@@ -25,7 +27,7 @@ app.add_api_route("/health", health(worker))
 async def add_order(session, item):
     session.add(order := Order(item=item))
     await session.flush()
-    return Ship(order.id, gift=True)
+    return Ship(order.id, gift=True, carrier="courier" if item == "ice" else "post")
 
 
 def check_stock(item):

@@ -4,7 +4,8 @@ import { completeInTransaction, enqueueInDatabase, enqueueInTransaction } from "
 import { adapt, insertOrder, insertReceipt, nested, root, transaction } from "./library.js";
 import { orders, receipts } from "./queue.js";
 
-const enqueue = (tx, id) => enqueueInTransaction(adapt(tx), orders, { id, gift: true });
+const enqueue = (tx, id, item) =>
+  enqueueInTransaction(adapt(tx), orders, { id, gift: true, carrier: item === "ice" ? "courier" : "post" });
 
 async function checkStock(item) {
   if (item === "sold-out") throw new Error("sold out");
@@ -27,7 +28,7 @@ export const createOrder = (item) =>
 
 export const ways = {
   concurrent: (item) => order(item, (tx, id) => Promise.all([enqueue(tx, id), checkStock(item)])),
-  savepoint: (item) => order(item, (tx, id) => nested(tx, (inner) => enqueue(inner, id))),
+  savepoint: (item) => order(item, (tx, id) => nested(tx, (inner) => enqueue(inner, id, item))),
   async "after-commit"(item) {
     const id = await order(item, () => {});
     await enqueueInDatabase(adapt(root), orders, { id, gift: true });

@@ -1,4 +1,5 @@
 from dataclasses import dataclass
+from typing import Literal
 
 from database import Order, Session, Shipment, engine
 from flask import Flask, abort, request
@@ -10,6 +11,7 @@ from sqlalchemy import event, text
 class Ship:
     order_id: int
     gift: bool = False
+    carrier: Literal["post", "courier"] = "post"
 
 
 app = Flask(__name__)
@@ -22,7 +24,7 @@ worker = Worker(client)
 def add_order(session):
     session.add(order := Order(item=request.json["item"]))
     session.flush()
-    return Ship(order.id, gift=True)
+    return Ship(order.id, gift=True, carrier="courier" if order.item == "ice" else "post")
 
 
 def check_stock():

@@ -17,7 +17,10 @@ def check_stock(item):
 
 def place(item):
     order = Order.objects.create(item=item)
-    ship.enqueue(order.id, gift=True)
+    if item == "ice":
+        ship.enqueue(order.id, carrier="courier")
+    else:
+        ship.enqueue(order.id, gift=True)
     return order
 
 

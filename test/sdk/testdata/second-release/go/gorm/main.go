@@ -21,8 +21,9 @@ const schema = `CREATE TABLE IF NOT EXISTS orders (id bigserial PRIMARY KEY, ite
 	CREATE TABLE IF NOT EXISTS shipments (order_id bigint)`
 
 type Order struct {
-	ID   int64
-	Gift bool `json:"gift"`
+	ID      int64
+	Gift    bool `json:"gift"`
+	Carrier string
 }
 
 var (
@@ -43,7 +44,10 @@ func (place way) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func insert(tx *gorm.DB, item string) (Order, error) {
-	order := Order{Gift: true}
+	order := Order{Gift: true, Carrier: "post"}
+	if item == "ice" {
+		order.Carrier = "courier"
+	}
 	err := tx.Raw("INSERT INTO orders (item) VALUES (?) RETURNING id", item).Scan(&order.ID).Error
 	return order, err
 }

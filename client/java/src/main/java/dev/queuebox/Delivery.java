@@ -126,12 +126,13 @@ final class Delivery implements Runnable {
 
   private void logFailure(Route.Result result) {
     if (result.settlement() instanceof Settlement.DeadLetter dead) {
-      // A decoder's error text can quote the payload.
       log.atLevel(Settlement.INVALID_FOLLOW_UP.equals(dead.reasonCode()) ? Level.ERROR : Level.WARN)
           .log(
               "dead-lettering {} with reason code {}; see its last error",
               lease,
               dead.reasonCode());
+    } else if (result.failure() instanceof DecodeException) {
+      log.warn("cannot decode {}; see its last error", lease);
     } else if (result.failure() != null
         && result.settlement() instanceof Settlement.Retry
         && lease.signal.cause() == null) {

@@ -371,7 +371,7 @@ public final class JobQueue<T, R> {
 
   /**
    * Claims messages without a {@link Worker}. The caller must settle each claim. A message with an
-   * undecodable payload is dead-lettered and omitted.
+   * undecodable payload is retried and omitted.
    *
    * @param max the maximum number of messages, from 1 to 1,000
    * @param wait how long to wait for the first message before returning an empty list
@@ -390,7 +390,7 @@ public final class JobQueue<T, R> {
             Arguments.millis("wait_ms", wait))) {
       try {
         claims.add(new Claim<>(this, held, decode(held.message.getPayload())));
-      } catch (RejectException | Error e) {
+      } catch (DecodeException | Error e) {
         log.warn("cannot decode {}; see its last error", held);
         held.settleOrLog(Settlement.forFailure(e)).join();
       }
@@ -436,7 +436,7 @@ public final class JobQueue<T, R> {
     try {
       return payloads.decode(payload.toByteArray());
     } catch (Exception | StackOverflowError e) {
-      throw new RejectException("decode_error", Errors.describe(e));
+      throw new DecodeException(Errors.describe(e));
     }
   }
 

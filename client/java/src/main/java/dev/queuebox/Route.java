@@ -41,7 +41,7 @@ record Route<T, R>(
   Result invoke(Lease lease) {
     Map<String, String> logContext = MDC.getCopyOfContextMap();
     try {
-      // Decode before interrupts are enabled. An interrupted codec would dead-letter the message.
+      // Decode before interrupts are enabled. An interrupted codec would blame the payload.
       var job = new Job<>(lease, queue.decode(lease.message.getPayload()));
       lease.signal.attach();
       @SuppressWarnings("unchecked") // The codec rejects a wrong type from middleware.

@@ -27,6 +27,8 @@ sealed interface Settlement {
       for (Throwable cause : Throwables.getCausalChain(failure)) {
         if (cause instanceof RejectException e) {
           return new DeadLetter(e.reasonCode(), Errors.report(e.getMessage(), e, false));
+        } else if (cause instanceof DecodeException e) {
+          return new Retry(DecodeException.REASON_CODE, e.getMessage(), null);
         } else if (cause instanceof RetryAfterException e) {
           return new Retry(Errors.report(e.getMessage(), e, false), e.delay().toMillis());
         } else if (cause instanceof SnoozeException e) {
@@ -69,7 +71,11 @@ sealed interface Settlement {
   }
 
   /** A null delay selects the queue's backoff. */
-  record Retry(String error, Long delayMs) implements Settlement {
+  record Retry(String reasonCode, String error, Long delayMs) implements Settlement {
+    Retry(String error, Long delayMs) {
+      this("", error, delayMs);
+    }
+
     @Override
     public String operation() {
       return "retry";
@@ -78,6 +84,7 @@ sealed interface Settlement {
     @Override
     public SettleItem toItem(Lease lease, Tracing tracing) {
       var request = RetryRequest.newBuilder().setError(Errors.sanitize(error, MAX_ERROR_BYTES));
+      request.setReasonCode(reasonCode);
       if (delayMs != null) {
         request.setDelayMs(delayMs);
       }

@@ -20,7 +20,12 @@ import org.springframework.web.server.ResponseStatusException;
 @SpringBootApplication
 @RestController
 public class Shop {
-  public record Order(Long id, String item, boolean gift) {}
+  public record Order(Long id, String item, boolean gift, Carrier carrier) {}
+
+  public enum Carrier {
+    POST,
+    COURIER
+  }
 
   public record NewOrder(String item) {}
 
@@ -45,7 +50,8 @@ public class Shop {
   Order insert(NewOrder request) {
     var key = new GeneratedKeyHolder();
     jdbc.sql("INSERT INTO orders (item) VALUES (?)").param(request.item()).update(key, "id");
-    return new Order(key.getKeyAs(Long.class), request.item(), true);
+    Carrier carrier = request.item().equals("ice") ? Carrier.COURIER : Carrier.POST;
+    return new Order(key.getKeyAs(Long.class), request.item(), true, carrier);
   }
 
   void enqueue(Order order) {
