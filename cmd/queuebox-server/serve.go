@@ -265,7 +265,6 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	cfg.MaxWait = c.MaxWait
 	cfg.DrainTimeout = c.DrainTimeout
 	cfg.PollInterval = c.PollInterval
-	cfg.IdlePollInterval = c.IdlePollInterval
 	cfg.MaxWaiters = c.MaxWaiters
 	cfg.PrincipalLimits.Rate = c.PrincipalRate
 	cfg.PrincipalLimits.Waiters = c.PrincipalWaiters

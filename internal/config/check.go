@@ -80,7 +80,6 @@ func (o *Options) Check() error {
 		{"drain-timeout", o.DrainTimeout > 0, "more than 0"},
 		{"max-wait", o.MaxWait > 0 && o.MaxWait <= 20*time.Second, "more than 0 and at most 20s"},
 		{"poll-interval", o.PollInterval >= 10*time.Millisecond && o.PollInterval <= time.Second, "10ms to 1s"},
-		{"idle-poll-interval", o.IdlePollInterval == 0 || o.IdlePollInterval >= time.Second, "0 or at least 1s"},
 		{"max-waiters", o.MaxWaiters > 0, "1 or more"},
 		{"principal-rate", o.PrincipalRate >= 0 && o.PrincipalRate <= 1e9, "0 to 1000000000"},
 		{"principal-waiters", o.PrincipalWaiters >= 0, "0 or more"},

@@ -95,7 +95,7 @@ func TestEveryOptionFromEverySource(t *testing.T) {
 		"config": write(t, ""), "storage": "sqlite://other.db", "storage-file": secret, "listen-url": "postgres://h/d",
 		"listen-url-file": secret, "max-conns": "3", "auto-migrate": "true", "allow-unsafe-durability": "true",
 		"listen": "127.0.0.1:1", "metrics-listen": "off", "debug-listen": "127.0.0.1:2", "insecure": "true", "max-connection-age": "1m", "drain-timeout": "1s",
-		"idle-poll-interval": "1m", "http-listen": "off", "console": "read-only", "inbox-listen": "127.0.0.1:1", "http-hosts": "a.example,b.example",
+		"http-listen": "off", "console": "read-only", "inbox-listen": "127.0.0.1:1", "http-hosts": "a.example,b.example",
 		"max-wait": "1s", "poll-interval": "20ms", "max-waiters": "1", "max-stream-bytes": "16MiB", "max-payload-bytes": "2KiB", "create-queues": "false", "batching": "false",
 		"principal-rate": "2.5", "principal-waiters": "3", "principal-streams": "4", "principal-queues": "5", "principal-messages": "6",
 		"max-buffer-bytes": "96MiB", "max-client-connections": "9",

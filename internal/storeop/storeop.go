@@ -105,8 +105,6 @@ const (
 	// Abandonable marks a scan whose result has no other user, so it is skipped if its caller left.
 	Abandonable
 
-	// ServesClient marks an operation that makes an idle replica active (D18).
-	ServesClient
 	// RunsDuringFault marks an operation that runs even while the schema is unusable (D7).
 	RunsDuringFault
 	// TakesExpired marks an operation that takes over messages whose leases have expired. It is
@@ -121,16 +119,16 @@ var table = [end]struct {
 	Now:   {"Now", Ungated},
 	Ready: {"Ready", Ungated | RunsDuringFault},
 
-	Enqueue:         {"Enqueue", SharesCommit | ServesClient},
-	Claim:           {"Claim", Ungated | ServesClient | TakesExpired}, // ClaimAlone takes a connection if one is needed
+	Enqueue:         {"Enqueue", SharesCommit},
+	Claim:           {"Claim", Ungated | TakesExpired}, // ClaimAlone takes a connection if one is needed
 	ClaimAlone:      {"ClaimAlone", Step},
 	FindUnconfirmed: {"FindUnconfirmed", Step | AlwaysScan},
 	Unclaim:         {"Unclaim", 0},
-	Renew:           {"Renew", SharesCommit | ActsOnLease | ServesClient},
-	Settle:          {"Settle", SharesCommit | ActsOnLease | ServesClient},
-	CheckClaims:     {"CheckClaims", ActsOnLease | ServesClient},
+	Renew:           {"Renew", SharesCommit | ActsOnLease},
+	Settle:          {"Settle", SharesCommit | ActsOnLease},
+	CheckClaims:     {"CheckClaims", ActsOnLease},
 	ProbeReady:      {"ProbeReady", 0},
-	QuietQueues:     {"QuietQueues", ServesClient},
+	QuietQueues:     {"QuietQueues", 0},
 
 	CreateQueue:  {"CreateQueue", 0},
 	GetQueue:     {"GetQueue", LeaseLookup | NeverScan},
@@ -138,12 +136,12 @@ var table = [end]struct {
 	ListQueues:   {"ListQueues", 0},
 	UpdateQueue:  {"UpdateQueue", 0},
 	SetPaused:    {"SetPaused", 0},
-	DeleteQueue:  {"DeleteQueue", ServesClient},
+	DeleteQueue:  {"DeleteQueue", 0},
 
 	GetMessage:    {"GetMessage", LeaseLookup},
-	FindByKey:     {"FindByKey", ServesClient},
+	FindByKey:     {"FindByKey", 0},
 	HasPending:    {"HasPending", 0},
-	Unfinished:    {"Unfinished", ServesClient},
+	Unfinished:    {"Unfinished", 0},
 	ListMessages:  {"ListMessages", AlwaysScan | Abandonable},
 	Explain:       {"Explain", 0},
 	SampleQueue:   {"SampleQueue", Abandonable},
@@ -153,16 +151,16 @@ var table = [end]struct {
 	QueueStats:    {"QueueStats", AlwaysScan},
 	LiveStats:     {"LiveStats", NeverScan},
 
-	Import:         {"Import", ServesClient},
-	Cancel:         {"Cancel", SharesCommit | ServesClient},
-	Revoke:         {"Revoke", SharesCommit | ServesClient},
-	Redrive:        {"Redrive", Abandonable | ServesClient},
-	Purge:          {"Purge", Abandonable | ServesClient},
-	Reschedule:     {"Reschedule", Abandonable | ServesClient},
-	CancelMessages: {"CancelMessages", Abandonable | ServesClient},
+	Import:         {"Import", 0},
+	Cancel:         {"Cancel", SharesCommit},
+	Revoke:         {"Revoke", SharesCommit},
+	Redrive:        {"Redrive", Abandonable},
+	Purge:          {"Purge", Abandonable},
+	Reschedule:     {"Reschedule", Abandonable},
+	CancelMessages: {"CancelMessages", Abandonable},
 
-	GetBatch:  {"GetBatch", ServesClient},
-	MarkBatch: {"MarkBatch", ServesClient},
+	GetBatch:  {"GetBatch", 0},
+	MarkBatch: {"MarkBatch", 0},
 
 	Sweep:        {"Sweep", TakesExpired},
 	CorrectTimes: {"CorrectTimes", 0},
@@ -183,7 +181,7 @@ var table = [end]struct {
 	Ingest:         {"Ingest", SharesCommit},
 	ListIncoming:   {"ListIncoming", 0},
 	CountRefused:   {"CountRefused", 0},
-	ResolveRefused: {"ResolveRefused", ServesClient},
+	ResolveRefused: {"ResolveRefused", 0},
 	Finish:         {"Finish", 0},
 }
 

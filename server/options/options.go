@@ -56,11 +56,6 @@ type Options struct {
 	// PollInterval is how often the replica checks the database for ready messages while claim
 	// requests are waiting and no notification of new messages arrives. It must be at most 1s.
 	PollInterval time.Duration
-	// IdlePollInterval, if positive, is how often an idle replica queries the database. A replica is
-	// idle after 30 seconds without producers or workers. Maintenance, readiness checks and the
-	// processing of client transactions are then delayed by up to this interval. This option is a
-	// preview, so any release may change it.
-	IdlePollInterval time.Duration
 	// MaxWaiters limits the number of claim requests and WaitMessage calls in progress. WaitMessage
 	// calls may use at most half of it.
 	MaxWaiters int

@@ -164,7 +164,6 @@ func (b *Broker) newBatcher() *batch.Batcher {
 func (b *Broker) newJobs() *maintenance.Runner {
 	return maintenance.New(maintenance.Config{
 		Store:            b.db,
-		Idle:             b.db.Idle,
 		Waker:            b.dispatch,
 		Prune:            b.catalog.Prune,
 		QueueName:        b.catalog.QueueName,

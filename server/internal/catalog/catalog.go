@@ -75,9 +75,6 @@ func New(cfg Config, db *store.DB, ac *access.Control, m *telemetry.Metrics) *Ca
 	cat.creations.usage = store.NewCache(cfg.Now, catalogTTL, store.StatementTimeout, cat.countCreated)
 	cat.Refused = costcache.Cache[struct{}, map[string]int64]{Load: cat.countRefused, MinTTL: time.Second / 2, Now: cfg.Now, Recovered: m.Recovered}
 	counting := counts.Config{Store: db, List: cat.listForGauges, Logger: cfg.Logger, Now: cfg.Now, Recovered: m.Recovered}
-	if db.Idle != nil {
-		counting.NextPoll = db.Idle.NextPoll
-	}
 	cat.Counts = counts.New(db.Life(), counting)
 	return cat
 }

@@ -107,7 +107,7 @@ func (hungStore) CreateQueue(context.Context, string, storage.QueueSettings, int
 
 func testResolver(t *testing.T, s storage.Store) Resolver {
 	t.Helper()
-	db, err := store.New(capable{s}, prometheus.NewRegistry(), 0, time.Now)
+	db, err := store.New(capable{s}, prometheus.NewRegistry(), time.Now)
 	require.NoError(t, err)
 	t.Cleanup(db.Abort)
 	metrics := telemetry.NewMetrics(0, nil, nil)

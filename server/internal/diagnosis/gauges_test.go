@@ -115,18 +115,6 @@ func TestGaugesLimitDatabaseLoad(t *testing.T) {
 	})
 }
 
-func TestD18ScrapesDoNotWakeAnIdleDatabase(t *testing.T) {
-	replicatest.Simulate(t, func(c *options.Options) { c.IdlePollInterval = 5 * time.Minute }, func(t *testing.T, h *replicatest.Replica) {
-		h.Fill("q", 1)
-		h.ScrapeFor(time.Minute)
-		before := h.Store.Calls(faults.ListQueues)
-		require.Contains(t, h.ScrapeFor(4*time.Minute), "queue_messages q ready")
-		require.Equal(t, before, h.Store.Calls(faults.ListQueues))
-		h.ScrapeFor(time.Minute)
-		require.Equal(t, before+1, h.Store.Calls(faults.ListQueues))
-	})
-}
-
 func TestL4GaugesMarkEstimatesAndCoverEveryWait(t *testing.T) {
 	store := &fixedCounts{}
 	wrap := func(c *options.Options) {

@@ -257,18 +257,6 @@ func TestM9MetricNamesTheMostUrgentQueuesAndWritesNothing(t *testing.T) {
 	})
 }
 
-func TestD18DiagnosisOfAScrapeDoesNotWakeAnIdleDatabase(t *testing.T) {
-	replicatest.Simulate(t, func(c *options.Options) { c.IdlePollInterval = 5 * time.Minute }, func(t *testing.T, h *replicatest.Replica) {
-		reads := func() int { return h.Store.Calls(faults.RecordVersions) + h.Store.Calls(faults.ListRecords) }
-		h.ScrapeFor(time.Minute)
-		before := reads()
-		h.ScrapeFor(4 * time.Minute)
-		require.Equal(t, before, reads())
-		h.ScrapeFor(time.Minute)
-		require.Equal(t, before+2, reads())
-	})
-}
-
 // requireProblem checks that ExplainQueue and the metric agree, and returns the finding's description.
 func requireProblem(h *replicatest.Replica, cause api.QueueCause, want bool) (description string) {
 	h.T.Helper()

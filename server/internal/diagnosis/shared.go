@@ -19,27 +19,18 @@ type shared struct {
 	faultsErr error
 	// complete reports that both were read.
 	complete bool
-	// idlePoll identifies the poll interval of an idle replica in which they were read.
-	idlePoll time.Time
 }
 
 // loadShared never fails, because either half of its result is useful without the other.
 func (dg *Diagnoser) loadShared(ctx context.Context, _ struct{}) (shared, int64, error) {
 	call, cancel := dg.db.Statement(gate.With(ctx, gate.User{})) // all principals wait for it
 	defer cancel()
-	s := shared{idlePoll: dg.idlePoll()}
+	var s shared
 	s.faults, s.faultsErr = dg.faults.Read(call, struct{}{})
 	recent, err := dg.history.Recent(call)
 	s.history = recent
 	s.complete = err == nil && s.faultsErr == nil
 	return s, 0, nil
-}
-
-func (dg *Diagnoser) idlePoll() (at time.Time) {
-	if dg.db.Idle != nil {
-		at, _ = dg.db.Idle.NextPoll()
-	}
-	return at
 }
 
 // currentShared waits for a current value.
@@ -51,13 +42,9 @@ func (dg *Diagnoser) currentShared(ctx context.Context) (shared, error) {
 	return dg.shared.Reload(ctx, struct{}{})
 }
 
-// recentShared returns the previous value if ctx ends before a new one is read. An idle replica
-// reads once per poll interval (D18).
+// recentShared returns the previous value if ctx ends before a new one is read.
 func (dg *Diagnoser) recentShared(ctx context.Context) shared {
-	s := dg.shared.Peek(struct{}{}).Value
-	if !s.complete || s.idlePoll.IsZero() || !s.idlePoll.Equal(dg.idlePoll()) {
-		s, _ = dg.shared.Get(ctx, struct{}{}, true)
-	}
+	s, _ := dg.shared.Get(ctx, struct{}{}, true)
 	return s
 }
 

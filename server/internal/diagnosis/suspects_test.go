@@ -127,13 +127,3 @@ func TestM9FailedSampleIsNotHealthy(t *testing.T) {
 		require.Equal(t, map[string]float64{"no_workers q0": 1}, exported(h), "ExplainQueue refreshes the metric before the next survey")
 	})
 }
-
-func TestD18SuspectsDoNotWakeAnIdleDatabase(t *testing.T) {
-	withVirtualStore(t, func(c *options.Options) { c.IdlePollInterval = 5 * time.Minute }, func(t *testing.T, h *replicatest.Replica) {
-		leaveUnserved(h, 1)
-		h.ScrapeFor(time.Minute)
-		before := h.Store.Calls(faults.SampleQueue)
-		require.Contains(t, h.ScrapeFor(4*time.Minute), "problem no_workers q0")
-		require.Equal(t, before, h.Store.Calls(faults.SampleQueue))
-	})
-}

@@ -71,7 +71,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		return nil, fmt.Errorf("invalid configuration: %w", err)
 	}
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
-	db, err := store.New(o.Store, o.Registry, o.IdlePollInterval, now)
+	db, err := store.New(o.Store, o.Registry, now)
 	if err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}

@@ -15,8 +15,6 @@ func validate(c *options.Options) error {
 		return errors.New("the fields Store, Logger and Registry are required; start from DefaultConfig and set Store")
 	case c.MaxPayloadBytes < 1 || c.MaxPayloadBytes > api.MaxPayloadLimit:
 		return fmt.Errorf("MaxPayloadBytes is %d; it must be between 1 and %d", c.MaxPayloadBytes, api.MaxPayloadLimit)
-	case c.IdlePollInterval != 0 && c.IdlePollInterval < time.Second:
-		return fmt.Errorf("IdlePollInterval is %v; it must be 0 or at least 1s", c.IdlePollInterval)
 	case c.PollInterval <= 0 || c.PollInterval > time.Second:
 		return fmt.Errorf("PollInterval is %v; it must be positive and at most 1s", c.PollInterval)
 	case c.MaxWait <= 0 || c.MaxWaiters < 1 || c.MaxStreamBytes < 1:

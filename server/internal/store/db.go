@@ -29,17 +29,14 @@ type DB struct {
 
 	Clock *Clock
 	Gate  *gate.Gate
-	// Idle is nil unless the replica polls less often while it has no clients.
-	Idle *IdleStore
 
 	guard *storeGuard
 	life  context.Context //nolint:containedctx // storage calls end with the server, not with their caller
 	abort context.CancelFunc
 }
 
-// New wraps a store and registers its metrics. If idlePollInterval is positive, a replica without
-// clients queries the database only that often. now is the local clock.
-func New(next storage.Store, registry prometheus.Registerer, idlePollInterval time.Duration, now func() time.Time) (*DB, error) {
+// New wraps a store and registers its metrics. now is the local clock.
+func New(next storage.Store, registry prometheus.Registerer, now func() time.Time) (*DB, error) {
 	measure, err := observe.New(next, registry)
 	if err != nil {
 		return nil, err
@@ -47,11 +44,6 @@ func New(next storage.Store, registry prometheus.Registerer, idlePollInterval ti
 	g := &storeGuard{now: now, measure: measure, gate: gate.New(next.Capabilities())}
 	db := &DB{Store: intercept.Wrap(next, g.hook), Gate: g.gate, guard: g}
 	g.store = db.Store
-	if idlePollInterval > 0 {
-		g.idle = NewIdleStore(db.Store, idlePollInterval, now)
-		db.Idle = g.idle
-		db.Store = g.idle
-	}
 	db.Clock = newDBClock(db.Store, now)
 	db.life, db.abort = context.WithCancel(context.Background())
 	return db, nil

@@ -27,7 +27,6 @@ type storeGuard struct {
 	now     func() time.Time
 	measure intercept.Hook
 	gate    *gate.Gate
-	idle    *IdleStore // may be nil
 
 	// While fault says that the schema is unsupported or incomplete, calls are rejected (D7). During
 	// a restore, a write could otherwise succeed before the unique indexes exist, and conflict with
@@ -51,9 +50,6 @@ type diskFailure struct {
 }
 
 func (g *storeGuard) hook(ctx context.Context, op storeop.Op, call func() error) error {
-	if g.idle != nil {
-		g.idle.Called(op)
-	}
 	fault := g.fault.Load()
 	gated := !op.Has(storeop.RunsDuringFault)
 	if fault != nil && gated && (errors.Is(fault.err, storage.ErrSchema) || op.Has(storeop.TakesExpired)) {

@@ -26,7 +26,7 @@ func TestD7GateFollowsFailedCalls(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
 	var now time.Time
-	store, err := New(inner, prometheus.NewRegistry(), 0, func() time.Time { return now })
+	store, err := New(inner, prometheus.NewRegistry(), func() time.Time { return now })
 	require.NoError(t, err)
 
 	_, err = db.ExecContext(t.Context(), "ALTER TABLE dead RENAME TO moved")
@@ -53,7 +53,7 @@ func TestC20ClaimsAndSweepsWaitForConfirmedCommits(t *testing.T) {
 	defer func() { require.NoError(t, inner.Close()) }()
 	var now time.Time
 	faulty := faults.Wrap(inner)
-	db, err := New(faulty, prometheus.NewRegistry(), 0, func() time.Time { return now })
+	db, err := New(faulty, prometheus.NewRegistry(), func() time.Time { return now })
 	require.NoError(t, err)
 	check := func(want error) {
 		t.Helper()

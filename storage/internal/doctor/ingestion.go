@@ -36,7 +36,7 @@ func CheckIngestion(ctx context.Context, waiting, late Count) ([]storage.Finding
 	if n > 0 {
 		return []storage.Finding{Fault(
 			fmt.Sprintf("messages from client transactions not ingested, because no server reads them: %d", n),
-			"if a server is running and not asleep under --idle-poll-interval, it probably uses another database, "+
+			"if a server is running, it probably uses another database, "+
 				"so set its --storage to this one; otherwise "+MaintenanceRemedy,
 		)}, nil
 	}

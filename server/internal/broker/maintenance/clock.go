@@ -76,7 +76,6 @@ func (r *Runner) correctTimes() job {
 		cursor storage.Ref
 		found  bool          // in this scan
 		spent  time.Duration // on this scan
-		more   bool
 	)
 	next := func(ctx context.Context, setBack bool) (time.Duration, error) {
 		if setBack || cursor == (storage.Ref{}) {
@@ -98,7 +97,6 @@ func (r *Runner) correctTimes() job {
 		cursor = res.Next
 		found = found || res.Found
 		spent += took
-		more = found || cursor != storage.Ref{}
 		switch {
 		case cursor != storage.Ref{}:
 			return min(pauseFactor*took, maxPause), err
@@ -108,5 +106,5 @@ func (r *Runner) correctTimes() job {
 			return r.jitter(max(clockRestFactor*spent, minClockRest), 5), err
 		}
 	}
-	return job{name: "clock", timeout: r.cfg.StatementTimeout, step: next, wake: r.clockSetBack, more: &more}
+	return job{name: "clock", timeout: r.cfg.StatementTimeout, step: next, wake: r.clockSetBack}
 }

@@ -50,7 +50,7 @@ func (r *Runner) jobs() []job {
 		{name: "backend", timeout: backendTimeout, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
-		{name: "workers", timeout: timeout, step: r.reportWorkers, runWhenIdle: true},
+		{name: "workers", timeout: timeout, step: r.reportWorkers},
 		deleted,
 	}
 }
@@ -72,10 +72,9 @@ type pageFunc func(context.Context) (more bool, err error)
 // load, the job then pauses in proportion to the time taken. After the last batch, it pauses for
 // about the given interval before starting over.
 func (r *Runner) paged(name string, interval time.Duration, jitterDivisor float64, page pageFunc) job {
-	var more bool
-	next := func(ctx context.Context, _ bool) (_ time.Duration, err error) {
+	next := func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
-		more, err = page(ctx)
+		more, err := page(ctx)
 		if failedEntirely(err) {
 			return 0, err
 		}
@@ -85,7 +84,7 @@ func (r *Runner) paged(name string, interval time.Duration, jitterDivisor float6
 		}
 		return pause, err
 	}
-	return job{name: name, timeout: r.cfg.StatementTimeout, step: next, more: &more}
+	return job{name: name, timeout: r.cfg.StatementTimeout, step: next}
 }
 
 // polled returns a job step that calls poll, which returns the number of rows that it processed.
@@ -102,9 +101,6 @@ func (r *Runner) polled(poll func(context.Context) (found int, more bool, err er
 			return left, nil
 		}
 		found, more, err := poll(ctx)
-		if found > 0 && r.cfg.Idle != nil {
-			r.cfg.Idle.MarkActive()
-		}
 		switch {
 		case failedEntirely(err) && found == 0:
 			return 0, err
@@ -134,10 +130,7 @@ func (r *Runner) polled(poll func(context.Context) (found int, more bool, err er
 // (C18, E7, S14), and ends the expired leases of the members of groups. While it makes progress, it
 // pauses only as long as a batch took, because the timers of all queues wait for its next step.
 func (r *Runner) sweep() job {
-	var (
-		cursors []storage.SweepCursor
-		more    bool
-	)
+	var cursors []storage.SweepCursor
 	next := func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
 		res, err := r.sweepOnce(ctx, storage.SweepParams{After: cursors, Limit: pageSize})
@@ -145,14 +138,13 @@ func (r *Runner) sweep() job {
 			return 0, err
 		}
 		cursors = res.Next
-		more = len(cursors) > 0
 		pause := min(r.cfg.Now().Sub(began), maxPause)
-		if !more || len(res.Swept) == 0 {
+		if len(cursors) == 0 || len(res.Swept) == 0 {
 			pause = max(pause, r.jitter(sweepInterval, 20))
 		}
 		return pause, err
 	}
-	return job{name: "sweep", timeout: r.cfg.StatementTimeout, step: r.sweepAlarm.spaced(next), wake: r.sweepAlarm.rings, more: &more}
+	return job{name: "sweep", timeout: r.cfg.StatementTimeout, step: r.sweepAlarm.spaced(next), wake: r.sweepAlarm.rings}
 }
 
 func (r *Runner) sweepOnce(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
@@ -183,17 +175,16 @@ func (r *Runner) announce(queueIDs []int64, began, now time.Time) {
 // the duration of the last batch, rather than pauseFactor times that duration.
 func (r *Runner) retention() job {
 	caughtUp := r.cfg.Now()
-	more := false
 	interval := retentionInterval
 	next := func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
 		res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize, SearchPause: pauseFactor})
 		r.deleted.Add(float64(res.Deleted))
-		if more = res.More; more || res.Deleted > 0 || err != nil {
+		if res.More || res.Deleted > 0 || err != nil {
 			interval = retentionInterval
 		}
 		switch now := r.cfg.Now(); {
-		case !more:
+		case !res.More:
 			pause := r.jitter(interval, 5)
 			caughtUp = now
 			interval = min(2*interval, maxRetentionInterval)
@@ -204,7 +195,7 @@ func (r *Runner) retention() job {
 			return min(now.Sub(began), maxPause), err
 		}
 	}
-	return job{name: "retention", timeout: r.cfg.StatementTimeout, step: next, more: &more}
+	return job{name: "retention", timeout: r.cfg.StatementTimeout, step: next}
 }
 
 func (r *Runner) maintainBackend(ctx context.Context, _ bool) (time.Duration, error) {

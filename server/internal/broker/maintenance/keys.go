@@ -142,7 +142,7 @@ func (r *Runner) keys() job {
 		}
 		return interval, err
 	}
-	return job{name: "keys", timeout: r.cfg.StatementTimeout, step: r.keysAlarm.spaced(next), wake: r.keysAlarm.rings, more: &more}
+	return job{name: "keys", timeout: r.cfg.StatementTimeout, step: r.keysAlarm.spaced(next), wake: r.keysAlarm.rings}
 }
 
 // setKeysAlarm wakes the keys job for the next work that a step has reported. Work that was already

@@ -13,7 +13,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/queuebox/queuebox/server/internal/store"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -41,12 +40,10 @@ type Waker interface {
 	ReadyAt(queueID int64, ready, now time.Time)
 }
 
-// Config configures a Runner. All fields except Idle are required.
+// Config configures a Runner. All fields are required.
 type Config struct {
 	Store Store
 	Waker Waker
-	// Idle, if set, makes the jobs run less often while the replica has no client activity.
-	Idle *store.IdleStore
 	// Swept receives the messages that Store.Sweep changed. Finished receives
 	// the messages that Store.Finish settled. The lists may be empty.
 	Swept    func(context.Context, []storage.SweptMessage)
@@ -177,11 +174,6 @@ type job struct {
 	step    step
 	// wake, if set, interrupts the pause between steps.
 	wake <-chan struct{}
-	// more, if set, points to a flag that reports whether the last step left rows to process. While
-	// the flag is true, the job keeps its normal schedule even if the replica is idle.
-	more *bool
-	// runWhenIdle keeps the job on its normal schedule while the replica is idle.
-	runWhenIdle bool
 }
 
 // step does one unit of a job's work and returns how long to pause before the next step. If it
@@ -211,9 +203,6 @@ func (r *Runner) loop(ctx context.Context, j job) {
 			pause = max(pause, r.idlePause)
 		}
 		woken = sleep(ctx, pause, j.wake)
-		if r.cfg.Idle != nil && !j.runWhenIdle && !failedEntirely(err) && (j.more == nil || !*j.more) {
-			r.cfg.Idle.Wait(ctx)
-		}
 	}
 }
 

@@ -29,16 +29,13 @@ const (
 	evictAfter = 24 * time.Hour
 )
 
-// Config configures a Cache. All fields except NextPoll are required.
+// Config configures a Cache. All fields are required.
 type Config struct {
 	Store storage.Inspector
 	// List returns all queues.
-	List func(context.Context) ([]storage.Queue, error)
-	// NextPoll returns the time at which an idle replica next runs its periodic queries, or the zero
-	// time if the replica is active.
-	NextPoll func() (time.Time, <-chan struct{})
-	Logger   *slog.Logger
-	Now      func() time.Time
+	List   func(context.Context) ([]storage.Queue, error)
+	Logger *slog.Logger
+	Now    func() time.Time
 	// Recovered converts a panic to an error.
 	Recovered func(any) error
 }

@@ -44,8 +44,6 @@ type survey struct {
 	next    time.Time // the earliest start of the next survey
 	// nextFull is the earliest start of the next full survey.
 	nextFull time.Time
-	// idlePoll is the result of Config.NextPoll at the start of the last successful survey.
-	idlePoll time.Time
 	failing  bool // the last survey returned an error
 }
 
@@ -168,14 +166,6 @@ func (c *Cache) startSurvey() (done <-chan struct{}, began time.Time) {
 	if s.running != nil || c.cfg.Now().Before(s.next) || c.life.Err() != nil {
 		return s.running, s.began
 	}
-	var poll time.Time
-	if c.cfg.NextPoll != nil {
-		// An idle replica surveys at most once per poll interval, so that scrapes do not keep a
-		// serverless database from suspending (D18).
-		if poll, _ = c.cfg.NextPoll(); !poll.IsZero() && poll.Equal(s.idlePoll) {
-			return nil, s.began
-		}
-	}
 	s.running = make(chan struct{})
 	s.began = c.cfg.Now()
 	full := !s.began.Before(s.nextFull)
@@ -187,9 +177,7 @@ func (c *Cache) startSurvey() (done <-chan struct{}, began time.Time) {
 		if full {
 			s.nextFull = s.began.Add(surveyFactor * idleCost)
 		}
-		if err == nil {
-			s.idlePoll = poll
-		} else if !s.failing && c.life.Err() == nil {
+		if err != nil && !s.failing && c.life.Err() == nil {
 			c.cfg.Logger.WarnContext(c.life, "cannot count messages for the queue gauges; retrying at the next scrape", slog.Any("error", err))
 		}
 		close(s.running)
