@@ -129,7 +129,7 @@ func TestG1G4GroupsTakeTurns(t *testing.T) {
 			groups, claims = append(groups, m.text("groupKey")), append(claims, claim)
 		}
 		require.Equal(t, []string{"a", "vip", "vip", ""}, groups)
-		require.Equal(t, "EMPTY_REASON_GROUP_LIMIT", c.call("worker", "Claim", `{$q}`).text("emptyReason"))
+		require.Equal(t, "EMPTY_REASON_NONE_READY", c.call("worker", "Claim", `{$q}`).text("emptyReason"))
 
 		c.refuses("PERMISSION_DENIED", "worker", "ListGroups", `{$q}`)
 		c.refuses("INVALID_ARGUMENT max_groups", "observer", "ListGroups", `{$q, "max_groups": 101}`)
@@ -245,7 +245,7 @@ func TestG7OverridePausesOneGroup(t *testing.T) {
 		c.call("producer", "BatchEnqueue", `{"requests": [{$q, "group_key": "a"}, {$q, "group_key": "b"}]}`)
 		m, _ := c.take()
 		require.Equal(t, "b", m.text("groupKey"))
-		require.Equal(t, "EMPTY_REASON_GROUP_LIMIT", c.call("worker", "Claim", `{$q}`).text("emptyReason"))
+		require.Equal(t, "EMPTY_REASON_NONE_READY", c.call("worker", "Claim", `{$q}`).text("emptyReason"))
 
 		c.call("admin", "UpdateQueue", `{"queue": {$q}, "reset_settings": ["group_overrides"]}`)
 		m, _ = c.take()

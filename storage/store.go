@@ -194,15 +194,6 @@ type Inspector interface {
 	// queue, it returns an empty sample.
 	SampleQueue(ctx context.Context, p SampleParams) (QueueSample, error)
 
-	// Blocked reports whether any message in the queue is waiting for its ordering key or for a
-	// slot in its group. It scans a limited number of rows, so it may wrongly return false for a
-	// queue with very many keys.
-	Blocked(ctx context.Context, queueID int64) (bool, error)
-
-	// KeyedQueues returns the ids of the queues that have ordering keys or groups, in one query. It
-	// may omit a queue in which no message is waiting for either.
-	KeyedQueues(ctx context.Context) ([]int64, error)
-
 	// LargestGroups returns up to limit groups of the queue, ordered by their number of unfinished
 	// members, largest first, and then by name. It omits groups without admitted or waiting
 	// members. It MUST NOT write. It may read every unfinished member, so callers should cache the

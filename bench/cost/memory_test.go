@@ -169,10 +169,6 @@ func (m *memory) GetQueue(_ context.Context, name string) (storage.Queue, error)
 	return q, nil
 }
 
-func (m *memory) KeyedQueues(context.Context) ([]int64, error) { return nil, nil }
-
-func (m *memory) Blocked(context.Context, int64) (bool, error) { return false, nil }
-
 func (m *memory) Sweep(context.Context, storage.SweepParams) (storage.SweepResult, error) {
 	return storage.SweepResult{Now: time.Now()}, nil
 }

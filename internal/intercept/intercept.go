@@ -174,14 +174,6 @@ func (s *store) LargestGroups(ctx context.Context, queueID int64, limit int) ([]
 	return forward(ctx, s, storeop.LargestGroups, func() ([]storage.GroupStats, error) { return s.next.LargestGroups(ctx, queueID, limit) })
 }
 
-func (s *store) KeyedQueues(ctx context.Context) ([]int64, error) {
-	return forward(ctx, s, storeop.KeyedQueues, func() ([]int64, error) { return s.next.KeyedQueues(ctx) })
-}
-
-func (s *store) Blocked(ctx context.Context, queueID int64) (bool, error) {
-	return forward(ctx, s, storeop.Blocked, func() (bool, error) { return s.next.Blocked(ctx, queueID) })
-}
-
 func (s *store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
 	return forward(ctx, s, storeop.GetMessage, func() (storage.Message, error) { return s.next.GetMessage(ctx, ref, payload) })
 }

@@ -36,8 +36,6 @@ const (
 	ListMessages
 	Explain
 	SampleQueue
-	Blocked
-	KeyedQueues
 	LargestGroups
 	QueueStats // with storage.CountOptions.Completed
 	LiveStats  // QueueStats without it
@@ -145,8 +143,6 @@ var table = [end]struct {
 	ListMessages:  {"ListMessages", AlwaysScan | Abandonable},
 	Explain:       {"Explain", 0},
 	SampleQueue:   {"SampleQueue", Abandonable},
-	Blocked:       {"Blocked", 0},
-	KeyedQueues:   {"KeyedQueues", 0},
 	LargestGroups: {"LargestGroups", 0},
 	QueueStats:    {"QueueStats", AlwaysScan},
 	LiveStats:     {"LiveStats", NeverScan},

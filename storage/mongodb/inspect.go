@@ -84,23 +84,11 @@ func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage
 	return states, nil
 }
 
-// Blocked implements storage.Inspector.
-func (s *Store) Blocked(ctx context.Context, queueID int64) (bool, error) {
-	q, err := s.readQueue(ctx, queueID)
-	return err == nil && q.Spans.count(stageParked)+q.Spans.count(stageWaiting) > 0, classify("blocked", ignoreDeleted(err))
-}
-
 // HasPending implements storage.Inspector.
 func (s *Store) HasPending(ctx context.Context, queueID int64, orderingKey string) (bool, error) {
 	q := query{index: indexSlot, filter: doc("queue", queueID, "slot", slots(orderingKey), "state", storage.StatePending)}
 	m, err := findOne[message](ctx, s, q)
 	return m != nil, classify("has pending", err)
-}
-
-// KeyedQueues implements storage.Inspector.
-func (s *Store) KeyedQueues(ctx context.Context) ([]int64, error) {
-	queues, _, err := search[queue](ctx, s, tasks(taskQueue, maxQueues, "spans.stage", doc("$in", []stage{stageParked, stageWaiting})))
-	return core.Map(queues, func(q *queue) int64 { return q.Queue }), classify("keyed queues", err)
 }
 
 // Explain implements storage.Inspector.

@@ -32,7 +32,6 @@ var dirtyReads = map[string]string{
 	"ListGroups":     "groups_largest",
 	"ExplainMessage": "explain_message explain_ahead explain_limit",
 	"ExplainQueue":   "sample_ready sample_delayed sample_keys sample_deferred sample_callbacks",
-	"Claim":          "blocked keyed_queues",
 	"WaitMessage":    "unfinished",
 	"": `enqueue_keys key_status key_pending key_page quiet_queues diagnose_live message_exists clear_find_dead
 		group_status group_recount group_verify group_unclaimed group_ready group_waiting group_due group_next

@@ -70,10 +70,6 @@ var wants = map[string]want{
 		kinds: "SELECT", locks: "ordering_key NOLOCK, message NOLOCK", params: "name queue_id", result: rows,
 		exemptions: map[string]string{"hints": "the limit on a queue's size is approximate"},
 	},
-	"blocked": {
-		kinds: "SELECT", locks: "message NOLOCK, ordering_key NOLOCK INDEX(ORDERING_KEY_NAME), message NOLOCK", params: "queue_id", result: rows,
-		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
-	},
 
 	// Groups and callbacks. Members are counted through indexes that only the holder of the group's
 	// lock changes.
@@ -174,10 +170,6 @@ var wants = map[string]want{
 	// An uncommitted version would let the sweep advance with the earlier settings (G5).
 	"queues_changed":     {kinds: "SELECT", locks: "queue READPAST READCOMMITTEDLOCK INDEX(QUEUE_CHANGED)", result: rows},
 	"queue_keys_advance": {kinds: "UPDATE SELECT", locks: "queue ROWLOCK", params: "after done queue_id version", result: change},
-	"keyed_queues": {
-		kinds: "SELECT", locks: "queue NOLOCK, ordering_key NOLOCK", result: rows,
-		exemptions: map[string]string{"hints": "diagnostic output may be approximate", "seek": firstEntry},
-	},
 
 	// Replacing pending messages (DB1).
 	"replace_find": {

@@ -45,7 +45,7 @@ func TestG1_C12_AdmissionDoesNotReadTheBacklog(t *testing.T) {
 		}
 		values := strings.NewReplacer(":list", "'[["+key+"]]'", ":name", "'flood'", ":now", "UTC_TIMESTAMP(6)",
 			":limit", "10", ":queue_id", strconv.FormatInt(q.ID, 10))
-		for _, name := range []string{"group_status", "group_recount", "group_unclaimed", "group_ready", "group_waiting", "group_next", "blocked"} {
+		for _, name := range []string{"group_status", "group_recount", "group_unclaimed", "group_ready", "group_waiting", "group_next"} {
 			text, err := mysql.Statement(name)
 			require.NoError(t, err)
 			before := reads()

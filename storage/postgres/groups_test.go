@@ -57,7 +57,6 @@ func TestC12MemberScansUseTheirIndexes(t *testing.T) {
 		"callbacks_lock":   {"message_callback"},
 		"sample_callbacks": {"message_callback"},
 		"sample_delayed":   {"message_deferred", "message_delayed"},
-		"blocked":          {"message_parked", "message_waiting"},
 		"count_parked":     {"message_callback", "message_deferred", "message_parked", "message_waiting"},
 		"replace_lock":     {"dead_pkey", "dead_replaceable", "incoming_replaceable", "message_head", "message_parked", "message_pkey"},
 		"batch_read":       {"incoming_batch"},

@@ -89,7 +89,6 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 				check("lock_keys", batch, 20, ids, positions, "''")
 				check("try_lock_keys", batch, 20, ids, positions, "''")
 				check("lock_completion", batch+1, 20, id, "1", repeat(batch, id), names(batch))
-				check("blocked", 1, 20, id)
 				check("key_pending", 0, 0, id, "'big'")
 				check("complete_follow_ups", 1, 20, id, "1", "'{1,2}'")
 				check("try_lock_keys_by_id", batch, 12, serial(batch))
@@ -109,7 +108,6 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 				check("keys_woken_by_queue", 0, 0, "'-infinity'", "50")
 				check("groups_claimed", batch, 8, repeat(batch, id), names(batch))
 				check("queue_keys", batch, 2, id, "''", "50")
-				check("keyed_queues", 0, 0)
 				check("key_scan", batch, 16, "'{1}'", "50", "0", "'{1000000}'", "150", "0")
 				check("complete_ordered", batch, 40, ids, positions, tokens, "false")
 				for _, action := range []string{"1", "3"} {

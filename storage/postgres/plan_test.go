@@ -274,8 +274,6 @@ func TestC12PlansArePinned(t *testing.T) {
 				"'{}'", "'{}'", repeat(batch, "100"), "'{}'", "'{}'")
 			requireIndexPlan(t, "enqueue", plan)
 			require.LessOrEqual(t, plan.buffers(), 15*batch, "enqueue")
-			plan = p.explain(t, "blocked", fmt.Sprint(q.ID))
-			requireIndexPlan(t, "blocked", plan)
 			plan = p.explain(t, "message_get", fmt.Sprint(q.ID), "1", "true")
 			requireIndexPlan(t, "message_get", plan)
 			check("message_find", 101, findArgs(q.ID, 101, storage.StatusReady)...)

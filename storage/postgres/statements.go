@@ -69,7 +69,6 @@ type statements struct {
 	QueuesChanged    statement[none, core.ChangedQueue]
 	QueueKeys        statement[queueKeysArgs, core.QueueKey]
 	QueueKeysAdvance statement[core.ChangedQueue, none]
-	KeyedQueues      statement[none, int64]
 
 	// enqueue.sql
 	EnqueueLock    statement[enqueueLockArgs, none]
@@ -240,7 +239,6 @@ type statements struct {
 	CountSampleLive      statement[countSampleArgs, countSampleRow]
 	CountSampleCompleted statement[countSampleArgs, countFinishedSampleRow]
 	CountSampleDead      statement[countSampleArgs, countFinishedSampleRow]
-	Blocked              statement[queueArgs, bool]
 	KeyPending           statement[keyNameArgs, bool]
 	SampleReady          statement[sampleReadyArgs, none]
 	SampleDelayed        statement[queueLimitArgs, none]

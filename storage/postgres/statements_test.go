@@ -58,7 +58,7 @@ func TestLoadingRejectsWrongNames(t *testing.T) {
 	for want, change := range map[string]func(map[string]string){
 		"no statement for statements.ClaimReady":  func(all map[string]string) { delete(all, "claim_ready") },
 		"statement extra has no field":            func(all map[string]string) { all["extra"] = "SELECT 1" },
-		"has no field for :queue":                 func(all map[string]string) { all["blocked"] = "SELECT :queue_id, :queue" },
+		"has no field for :queue":                 func(all map[string]string) { all["key_pending"] = "SELECT :queue_id, :name, :queue" },
 		"no parameter for postgres.refArgs.Queue": func(all map[string]string) { all["explain"] = "SELECT :position" },
 	} {
 		rendered := renderedStatements(t)

@@ -34,7 +34,6 @@ var plans = map[string]string{
 	"sample_ready":          "message_ready (queue_id=? AND stage=? AND neg_priority>?)",
 	"sample_delayed":        "message_delayed (queue_id=?)",
 	"sample_keys":           "ordering_key_name (queue_id=?)",
-	"blocked":               "message_key (key_id=?)",
 	"key_pending":           "message_key (key_id=?)",
 	"key_status":            "message_head (key_id=?)",
 	"group_status":          members + ")",
@@ -58,7 +57,6 @@ var plans = map[string]string{
 	"queue_keys_woken":      "ordering_key_turn (queue_id=? AND wake_time<?)",
 	"queues_changed":        "queue_changed (key_cursor>?)",
 	"queue_keys":            "ordering_key_name (queue_id=? AND name>?)",
-	"keyed_queues":          "ordering_key_name (queue_id=?)",
 	"replace_find_dead":     "dead_key (queue_id=? AND ordering_key=? AND rowid<?)",
 	"replace_find_refused":  "incoming_key (refused=? AND queue=? AND ordering_key=? AND id<?)",
 	"replace_find":          "message_key (key_id=? AND rowid<?)",
@@ -120,9 +118,9 @@ const fromCursor = "message_ready (queue_id=? AND stage=? AND (neg_priority,read
 // full. Retention scans the queue table because each queue has its own retention period.
 var mayScan = map[string]string{
 	"queue_count": "queue", "tombstone_list": "t", "sweep_queues": "timed",
-	"blocked": "sampled", "count_completed": "s", "count_dead": "s",
+	"count_completed": "s", "count_dead": "s",
 	"count_live": "s", "count_ready": "s", "count_delayed": "s", "count_parked": "s", "count_incoming": "s",
-	"queues_woken": "q", "keyed_queues": "q",
+	"queues_woken":  "q",
 	"explain_ahead": "u", "batch_incoming": "s", "batch_incoming_inherited": "s", "batch_incoming_by_name": "s", "groups_largest": "s",
 	"retain_completed_oldest": "q", "retain_dead_oldest": "q", "retain_cancelled_oldest": "q", "retain_history_oldest": "q",
 }

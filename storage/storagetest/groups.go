@@ -486,9 +486,6 @@ func groupInspect(t *testing.T, e *env) {
 	a := e.enqueueN(t, 5, grouped("a"))
 	e.enqueueOne(t, grouped("c"), e.member("b"))
 	callback := e.enqueueOne(t, after("b"))
-	blocked, err := e.store.Blocked(t.Context(), e.queue.ID)
-	require.NoError(t, err)
-	require.True(t, blocked)
 	e.enqueueN(t, 9, ordered("k"))
 
 	groups, err := e.store.LargestGroups(t.Context(), e.queue.ID, 2)

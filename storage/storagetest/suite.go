@@ -113,7 +113,6 @@ func suite() []section {
 			{name: "inspect", tests: inspectTests()},
 			{name: "sample", tests: sampleTests()},
 			{name: "records", tests: recordTests()},
-			{name: "blocked", tests: blockedTests()},
 			{name: "explain", tests: explainTests()},
 			{name: "retention", tests: retentionTests()},
 			{name: "explain_volume", tests: explainVolumeTests()},

@@ -112,7 +112,7 @@ func TestOrderingGuide(t *testing.T) {
 	first := calls[1].Response
 	require.Equal(t, 2, strings.Count(first, `"claimToken"`), "O3: one of each key")
 	require.Less(t, strings.Index(first, "customer-7"), strings.Index(first, "customer-8"))
-	require.Equal(t, "EMPTY_REASON_ORDERING_BLOCKED", calls[2].field(t, "emptyReason"))
+	require.Equal(t, "EMPTY_REASON_NONE_READY", calls[2].field(t, "emptyReason"))
 	require.Contains(t, calls[4].Response, `"payload": "cGF5"`, "O5: the second of customer-7")
 	ids := calls[5].field(t, "followUpMessageIds")
 	require.Len(t, strings.Fields(ids), 2)

@@ -28,7 +28,7 @@ type EmptyReason int32
 const (
 	// Not set, as when the response contains messages.
 	EmptyReason_EMPTY_REASON_UNSPECIFIED EmptyReason = 0
-	// No message is ready.
+	// No message is ready. ExplainQueue tells whether some wait for an ordering key or a group.
 	EmptyReason_EMPTY_REASON_NONE_READY EmptyReason = 1
 	// The queue is paused.
 	EmptyReason_EMPTY_REASON_PAUSED EmptyReason = 2
@@ -36,17 +36,12 @@ const (
 	EmptyReason_EMPTY_REASON_CONCURRENCY_LIMIT EmptyReason = 3
 	// The queue has reached max_claims_per_second.
 	EmptyReason_EMPTY_REASON_RATE_LIMIT EmptyReason = 4
-	// No message is ready, and at least one is waiting for an earlier message with the same ordering
-	// key.
-	EmptyReason_EMPTY_REASON_ORDERING_BLOCKED EmptyReason = 5
 	// The server is shutting down. Reconnect and claim again.
 	EmptyReason_EMPTY_REASON_DRAINING EmptyReason = 6
 	// The queue does not exist yet.
 	EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN EmptyReason = 7
 	// Less than 250 ms remained before the call's deadline, so no claim was attempted.
 	EmptyReason_EMPTY_REASON_DEADLINE_TOO_SHORT EmptyReason = 8
-	// No message is ready, and at least one is waiting for its group.
-	EmptyReason_EMPTY_REASON_GROUP_LIMIT EmptyReason = 9
 )
 
 // Enum value maps for EmptyReason.
@@ -57,11 +52,9 @@ var (
 		2: "EMPTY_REASON_PAUSED",
 		3: "EMPTY_REASON_CONCURRENCY_LIMIT",
 		4: "EMPTY_REASON_RATE_LIMIT",
-		5: "EMPTY_REASON_ORDERING_BLOCKED",
 		6: "EMPTY_REASON_DRAINING",
 		7: "EMPTY_REASON_QUEUE_UNKNOWN",
 		8: "EMPTY_REASON_DEADLINE_TOO_SHORT",
-		9: "EMPTY_REASON_GROUP_LIMIT",
 	}
 	EmptyReason_value = map[string]int32{
 		"EMPTY_REASON_UNSPECIFIED":        0,
@@ -69,11 +62,9 @@ var (
 		"EMPTY_REASON_PAUSED":             2,
 		"EMPTY_REASON_CONCURRENCY_LIMIT":  3,
 		"EMPTY_REASON_RATE_LIMIT":         4,
-		"EMPTY_REASON_ORDERING_BLOCKED":   5,
 		"EMPTY_REASON_DRAINING":           6,
 		"EMPTY_REASON_QUEUE_UNKNOWN":      7,
 		"EMPTY_REASON_DEADLINE_TOO_SHORT": 8,
-		"EMPTY_REASON_GROUP_LIMIT":        9,
 	}
 )
 
@@ -2358,18 +2349,16 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\vclaim_token\x18\x02 \x01(\tR\n" +
 	"claimToken\x12\x1d\n" +
 	"\n" +
-	"claim_lost\x18\x03 \x01(\bR\tclaimLost*\xc3\x02\n" +
+	"claim_lost\x18\x03 \x01(\bR\tclaimLost*\x82\x02\n" +
 	"\vEmptyReason\x12\x1c\n" +
 	"\x18EMPTY_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17EMPTY_REASON_NONE_READY\x10\x01\x12\x17\n" +
 	"\x13EMPTY_REASON_PAUSED\x10\x02\x12\"\n" +
 	"\x1eEMPTY_REASON_CONCURRENCY_LIMIT\x10\x03\x12\x1b\n" +
-	"\x17EMPTY_REASON_RATE_LIMIT\x10\x04\x12!\n" +
-	"\x1dEMPTY_REASON_ORDERING_BLOCKED\x10\x05\x12\x19\n" +
+	"\x17EMPTY_REASON_RATE_LIMIT\x10\x04\x12\x19\n" +
 	"\x15EMPTY_REASON_DRAINING\x10\x06\x12\x1e\n" +
 	"\x1aEMPTY_REASON_QUEUE_UNKNOWN\x10\a\x12#\n" +
-	"\x1fEMPTY_REASON_DEADLINE_TOO_SHORT\x10\b\x12\x1c\n" +
-	"\x18EMPTY_REASON_GROUP_LIMIT\x10\t*\xbd\x01\n" +
+	"\x1fEMPTY_REASON_DEADLINE_TOO_SHORT\x10\b*\xbd\x01\n" +
 	"\rSettleOutcome\x12\x1e\n" +
 	"\x1aSETTLE_OUTCOME_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18SETTLE_OUTCOME_COMPLETED\x10\x01\x12\x1a\n" +

@@ -274,11 +274,6 @@ func (b *importBatch) store(ctx context.Context, c *access.Caller) (imported int
 	}
 	added = b.unfinished(res.Items)
 	b.recorder.Enqueued(added, func(int) bool { return false })
-	for i := range added {
-		if added[i].Keyed() {
-			b.catalog.Keyed.Add(b.queue.ID)
-		}
-	}
 	if imported > 0 {
 		b.broker.Announce(b.queue.ID, began, res.Now)
 	}

@@ -68,9 +68,6 @@ type Broker struct {
 	finishes waitTable
 	// unhandled plans the releases of messages that have no handler.
 	unhandled *unhandled.Planner
-	// blocked caches, by queue id, whether any message is waiting for an earlier message with the
-	// same ordering key (C17).
-	blocked *store.Cache[int64, bool]
 
 	memory      *streamMemory
 	sendTimeout time.Duration
@@ -94,7 +91,6 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, m *
 		recorder:    rec,
 		tracer:      t,
 		unhandled:   unhandled.NewPlanner(db),
-		blocked:     store.NewCache(cfg.Now, blockedTTL, blockedTimeout, db.Blocked),
 		memory:      newStreamMemory(cfg.MaxStreamBytes, m.StreamBytes),
 		sendTimeout: sendTimeout,
 		draining:    make(chan struct{}),

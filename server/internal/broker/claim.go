@@ -12,16 +12,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-const (
-	// blockedTTL is how long the broker caches whether a queue has messages blocked by an ordering
-	// key. Empty claim responses report that fact, and the cache lets requests that time out
-	// together share one Store.Blocked query.
-	blockedTTL = 200 * time.Millisecond
-	// blockedTimeout limits the Store.Blocked query. It is short because the query runs at the end
-	// of a long poll, close to the caller's deadline.
-	blockedTimeout = 100 * time.Millisecond
-)
-
 // ClaimRequest asks for messages from one queue. Only Queue is required.
 type ClaimRequest struct {
 	Queue string
@@ -52,11 +42,10 @@ const (
 	EmptyPaused
 	EmptyConcurrencyLimit
 	EmptyRateLimit
-	EmptyOrderingBlocked
+	_
 	EmptyDraining
 	EmptyQueueUnknown
 	EmptyDeadlineTooShort
-	EmptyGroupLimit
 )
 
 // ClaimResult holds claimed messages in delivery order.
@@ -204,7 +193,7 @@ func (b *Broker) emptyReason(ctx context.Context, c access.Caller, queue string,
 		return EmptyQueueUnknown
 	default:
 	}
-	q, found, _ := b.catalog.For(c).Find(ctx, queue)
+	q, _, _ := b.catalog.For(c).Find(ctx, queue)
 	switch {
 	case q.Paused:
 		return EmptyPaused
@@ -212,13 +201,6 @@ func (b *Broker) emptyReason(ctx context.Context, c access.Caller, queue string,
 		return EmptyConcurrencyLimit
 	case got.Empty == dispatch.RateLimit:
 		return EmptyRateLimit
-	case found && !got.HasDelayed && !got.Replayed && b.catalog.MayHaveKeys(ctx, &q):
-		// Storage does not say which kind of key blocks, and finding out would need a count.
-		if blocked, _ := b.blocked.Get(ctx, q.ID); blocked && api.LimitsGroups(&q.QueueSettings) {
-			return EmptyGroupLimit
-		} else if blocked {
-			return EmptyOrderingBlocked
-		}
 	}
 	return EmptyNoneReady
 }

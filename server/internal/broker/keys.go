@@ -14,9 +14,6 @@ import (
 // noteKeys records that m, which is due after the given delay, was inserted. Only the keys job admits
 // a delayed member of a group.
 func (b *Broker) noteKeys(m *storage.NewMessage, delay time.Duration) {
-	if m.Keyed() {
-		b.catalog.Keyed.Add(m.QueueID)
-	}
 	if m.InGroup() && delay > 0 {
 		b.Jobs.WakeKeys(delay)
 	}

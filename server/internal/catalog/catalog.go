@@ -47,8 +47,6 @@ type Catalog struct {
 	// Refused holds the number of refused messages by queue name (E15). The map is shared and must
 	// not be modified.
 	Refused costcache.Cache[struct{}, map[string]int64]
-	// Keyed tracks the queues that use ordering keys or groups.
-	Keyed *KeyedQueues
 	// Created, if set, is called with the name of each queue that an enqueue or a schedule creates.
 	Created func(name string)
 
@@ -71,7 +69,6 @@ func New(cfg Config, db *store.DB, ac *access.Control, m *telemetry.Metrics) *Ca
 	cat := &Catalog{cfg: cfg, db: db, access: ac, metrics: m}
 	cat.byName = store.NewCache(cfg.Now, catalogTTL, store.StatementTimeout, cat.load)
 	cat.names = store.NewCache(cfg.Now, time.Hour, store.StatementTimeout, cat.loadName)
-	cat.Keyed = newKeyedQueues(cfg.Now, db.KeyedQueues)
 	cat.creations.usage = store.NewCache(cfg.Now, catalogTTL, store.StatementTimeout, cat.countCreated)
 	cat.Refused = costcache.Cache[struct{}, map[string]int64]{Load: cat.countRefused, MinTTL: time.Second / 2, Now: cfg.Now, Recovered: m.Recovered}
 	counting := counts.Config{Store: db, List: cat.listForGauges, Logger: cfg.Logger, Now: cfg.Now, Recovered: m.Recovered}

@@ -103,7 +103,7 @@ func (dg *Diagnoser) fillStatus(ctx context.Context, s *QueueStatus, view presen
 		s.Recent = d.history.Queue(s.ID, s.Stats.Live())
 	}
 	s.Groups = d.groups
-	if d.groups == nil && dg.catalog.MayHaveKeys(ctx, &d.queue) {
+	if d.groups == nil && s.Stats.Live() > 0 {
 		s.Groups, err = dg.largestGroups(ctx, &d.queue, true)
 	}
 	return err

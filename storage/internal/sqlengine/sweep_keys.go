@@ -11,11 +11,9 @@ import (
 )
 
 const (
-	qKeyPage     statement = "key_page"
-	qKeyDelete   statement = "key_delete"
-	qBlocked     statement = "blocked"
-	qKeyPending  statement = "key_pending"
-	qKeyedQueues statement = "keyed_queues"
+	qKeyPage    statement = "key_page"
+	qKeyDelete  statement = "key_delete"
+	qKeyPending statement = "key_pending"
 )
 
 // SweepKeys implements storage.Maintenance. Its scan deletes unused ordering keys and repairs
@@ -184,27 +182,10 @@ func (c *session) repairKeys(ctx context.Context, ids []int64, mode countMode) (
 	return len(idle), wake, c.pipeline(ctx, c.writeSteps(qKeyDelete, idle)...)
 }
 
-// Blocked implements storage.Inspector.
-func (s *Store) Blocked(ctx context.Context, queueID int64) (blocked bool, err error) {
-	err = s.read(ctx, "blocked", func(c *session) error {
-		return c.one(ctx, qBlocked, args(arg("queue_id", queueID)), &blocked)
-	})
-	return blocked, err
-}
-
 // HasPending implements storage.Inspector.
 func (s *Store) HasPending(ctx context.Context, queueID int64, orderingKey string) (pending bool, err error) {
 	err = s.read(ctx, "has pending", func(c *session) error {
 		return c.one(ctx, qKeyPending, args(arg("queue_id", queueID), arg("name", s.engine.Values.Name(orderingKey))), &pending)
 	})
 	return pending, err
-}
-
-// KeyedQueues implements storage.Inspector.
-func (s *Store) KeyedQueues(ctx context.Context) (ids []int64, err error) {
-	err = s.read(ctx, "keyed queues", func(c *session) (err error) {
-		ids, err = c.queryIDs(ctx, qKeyedQueues)
-		return err
-	})
-	return ids, err
 }

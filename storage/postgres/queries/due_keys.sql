@@ -129,14 +129,3 @@ ORDER BY k.name LIMIT :limit::bigint
 UPDATE queuebox.queue q
 SET key_cursor = nullif(:after::text, '')
 WHERE q.queue_id = :queue_id::bigint AND q.version = :version::bigint AND q.key_cursor IS NOT NULL
-
--- name: keyed_queues
--- Returns the ids of the queues that have keys. It reads one index entry for each.
--- Index: ordering_key_name_key.
-WITH RECURSIVE keyed (queue_id) AS (
-    (SELECT k.queue_id FROM queuebox.ordering_key k ORDER BY k.queue_id LIMIT 1)
-    UNION ALL
-    SELECT (SELECT k.queue_id FROM queuebox.ordering_key k WHERE k.queue_id > p.queue_id ORDER BY k.queue_id LIMIT 1)
-    FROM keyed p WHERE p.queue_id IS NOT NULL
-)
-SELECT p.queue_id FROM keyed p WHERE p.queue_id IS NOT NULL

@@ -181,20 +181,6 @@ WHERE s.state = {{state.dead}}
   AND s.finish_time > (SELECT {{dead_cutoff}} FROM queuebox.queue q WHERE q.queue_id = :queue_id)
 GROUP BY u.list
 
--- name: blocked
--- Reports whether the queue has a message that waits for its ordering key or a slot. The result is
--- only diagnostic, so the scan stops after 1,000 keys.
--- Indexes: ordering_key_name_key, message_parked, message_waiting.
-SELECT (SELECT true FROM queuebox.message m WHERE m.queue_id = :queue_id::bigint AND m.stage = {{stage.waiting}}
-    ORDER BY m.group_key LIMIT 1) IS NOT NULL OR EXISTS (
-    SELECT 1
-    FROM (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = :queue_id::bigint LIMIT 1000) k
-    CROSS JOIN LATERAL (
-        SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}}
-        LIMIT 1
-    ) m
-)
-
 -- name: key_pending
 -- Reports whether the ordering key :name has a pending message.
 -- Indexes: ordering_key_name_key, message_head, message_parked.

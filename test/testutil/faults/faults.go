@@ -57,7 +57,6 @@ const (
 	CountRecords   = storeop.CountRecords
 	RecordVersions = storeop.RecordVersions
 	SampleQueue    = storeop.SampleQueue
-	Blocked        = storeop.Blocked
 	GetMessage     = storeop.GetMessage
 	ListMessages   = storeop.ListMessages
 	Sweep          = storeop.Sweep

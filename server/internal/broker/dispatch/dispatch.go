@@ -205,8 +205,6 @@ type Result struct {
 	Messages []storage.Claimed
 	Replayed bool
 	Empty    Empty
-	// HasDelayed is set on an empty result if the last scan saw a delayed message.
-	HasDelayed bool
 	// GroupRate is set on a result with messages if a group of the queue may have a rate.
 	GroupRate bool
 	// Now is the database time at which the new leases began. Without new leases it is the time of

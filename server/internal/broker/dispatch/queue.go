@@ -99,7 +99,7 @@ type queue struct {
 	watched       bool // pollAt was postponed by watchIdle
 	retiring      bool // a timer will call retire
 
-	// These fields hold the last scan's values for Result.Now, Result.Sent and Result.HasDelayed.
+	// These fields hold the last scan's Result.Now and Result.Sent, and its next ready time.
 	// The fields now and nextReady are in database time.
 	now, sent, nextReady time.Time
 }
@@ -223,7 +223,6 @@ func (q *queue) finishEmpty(w *waiter, why Empty) {
 	if w.scanned {
 		a.Now = q.now
 		a.Sent = q.sent
-		a.HasDelayed = !q.nextReady.IsZero()
 	}
 	q.finish(w, reply{result: a})
 }

@@ -151,8 +151,6 @@ func (x *exercise) ordering(ctx context.Context, q storage.Queue) {
 		LockWait: time.Second, FindLocked: true,
 	}))
 	x.do(x.now.HasPending(ctx, q.ID, "key"))
-	x.do(x.now.Blocked(ctx, q.ID))
-	x.do(x.now.KeyedQueues(ctx))
 	x.do(x.now.Explain(ctx, refs[1]))
 	x.settle(ctx, x.claim(ctx, x.now, q, 1)[0], storage.ActionDeadLetter)
 	x.redrive(ctx, q)

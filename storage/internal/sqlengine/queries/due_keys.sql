@@ -85,10 +85,3 @@ ORDER BY k.name {{limit ":limit"}}
 UPDATE queuebox.queue {{hint "write"}}
 SET key_cursor = CASE WHEN :done = 1 THEN NULL ELSE :after END
 WHERE queue_id = :queue_id AND version = :version
-
--- name: keyed_queues
--- Returns the queues that have keys. It reads one index entry per queue.
-SELECT q.queue_id
-FROM queuebox.queue AS q {{hint "dirty"}}
-WHERE (SELECT {{top 1}} k.key_id FROM queuebox.ordering_key AS k {{seek "ordering_key_name" "dirty"}}
-    WHERE k.queue_id = q.queue_id ORDER BY k.name {{limit 1}}) > 0

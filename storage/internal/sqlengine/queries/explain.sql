@@ -1,18 +1,6 @@
 -- Samples and explanations. Their results may be approximate. Each engine supplies
 -- explain_message and sample_keys.
 
--- name: blocked
--- Reports whether the queue has a message that waits for the head of its ordering key or for a slot
--- in its group. The result is only diagnostic, so the scan stops after 1,000 keys.
-SELECT CASE WHEN EXISTS (SELECT 1 {{parked_for waits.slot}}) THEN 1
-    WHEN EXISTS (
-    SELECT 1
-    FROM (SELECT {{top 1000}} k.key_id FROM queuebox.ordering_key AS k {{scan "ordering_key_name" "dirty"}}
-        WHERE k.queue_id = :queue_id ORDER BY k.name {{limit 1000}}) AS sampled
-    WHERE EXISTS (SELECT 1 FROM queuebox.message AS m {{seek "message_key" "dirty"}}
-        WHERE m.key_id = sampled.key_id AND m.key_id IS NOT NULL AND m.stage = {{stage.parked}} AND m.waits_for = {{waits.key}})
-) THEN 1 ELSE 0 END AS blocked
-
 -- name: key_pending
 -- Reports whether the ordering key :name has a pending message.
 SELECT CASE WHEN EXISTS (

@@ -16,11 +16,9 @@ class EmptyReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EMPTY_REASON_PAUSED: _ClassVar[EmptyReason]
     EMPTY_REASON_CONCURRENCY_LIMIT: _ClassVar[EmptyReason]
     EMPTY_REASON_RATE_LIMIT: _ClassVar[EmptyReason]
-    EMPTY_REASON_ORDERING_BLOCKED: _ClassVar[EmptyReason]
     EMPTY_REASON_DRAINING: _ClassVar[EmptyReason]
     EMPTY_REASON_QUEUE_UNKNOWN: _ClassVar[EmptyReason]
     EMPTY_REASON_DEADLINE_TOO_SHORT: _ClassVar[EmptyReason]
-    EMPTY_REASON_GROUP_LIMIT: _ClassVar[EmptyReason]
 
 class SettleOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -35,11 +33,9 @@ EMPTY_REASON_NONE_READY: EmptyReason
 EMPTY_REASON_PAUSED: EmptyReason
 EMPTY_REASON_CONCURRENCY_LIMIT: EmptyReason
 EMPTY_REASON_RATE_LIMIT: EmptyReason
-EMPTY_REASON_ORDERING_BLOCKED: EmptyReason
 EMPTY_REASON_DRAINING: EmptyReason
 EMPTY_REASON_QUEUE_UNKNOWN: EmptyReason
 EMPTY_REASON_DEADLINE_TOO_SHORT: EmptyReason
-EMPTY_REASON_GROUP_LIMIT: EmptyReason
 SETTLE_OUTCOME_UNSPECIFIED: SettleOutcome
 SETTLE_OUTCOME_COMPLETED: SettleOutcome
 SETTLE_OUTCOME_RETRIED: SettleOutcome
