@@ -8,13 +8,15 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
 )
 
 const (
 	// Wait is how long a caller waits for a load before it uses the previous value.
 	Wait = time.Second
-	// A value is cached for ttlFactor times the cost of loading it.
-	ttlFactor = 20
+	// A value is cached for loadPace times the cost of loading it.
+	loadPace retry.Pace = 20
 	// A load is expected to take at most maxCost plus maxCostPerRow for each row.
 	maxCost, maxCostPerRow = 250 * time.Millisecond, 2 * time.Microsecond
 	// If a value that took largeRows or more to load expired only recently, Get returns it instead
@@ -174,7 +176,7 @@ func (c *Cache[K, V]) run(ctx context.Context, key K, r *load[V]) {
 			e.Value = r.value
 			e.Loaded = c.Now()
 			e.rows = rows
-			e.ttl = max(c.MinTTL, time.Duration(rows)*c.RowTTL, ttlFactor*cost(e.Loaded.Sub(r.began), rows))
+			e.ttl = max(c.MinTTL, time.Duration(rows)*c.RowTTL, loadPace.After(cost(e.Loaded.Sub(r.began), rows)))
 		}
 		c.entries[key] = e
 		close(r.done)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -76,8 +77,8 @@ func (v *Vacuumer) Vacuum(ctx context.Context, s *Store, rows int64) ([]string, 
 // SetOldSnapshotAge sets the age at which a transaction that hinders VACUUM triggers a warning.
 func (v *Vacuumer) SetOldSnapshotAge(age time.Duration) { v.v.warnAge = age }
 
-// VacuumPauseFactor is the ratio of the pause after a VACUUM to its duration.
-const VacuumPauseFactor = vacuumPauseFactor
+// VacuumPace is the ratio of the pause after a VACUUM to its duration.
+const VacuumPace = vacuumPace
 
 // Backoff returns the time until the table may be vacuumed again.
 func (v *Vacuumer) Backoff(table string) time.Duration { return time.Until(v.v.notBefore[table]) }
@@ -91,7 +92,7 @@ func (s *Store) SweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 func (s *Store) SlowSweeps(now func() time.Time) {
 	s.sweepWindow.now = now
 	s.sweepWindow.slow = 0
-	s.sweepWindow.restFactor = rescanInterval.Microseconds()
+	s.sweepWindow.pace = retry.Pace(rescanInterval.Microseconds())
 }
 
 // ZeroCostThresholds makes sweeps record every empty range and remove unused ordering keys

@@ -5,13 +5,15 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
 )
 
 const (
 	// slowSweepSearch is the duration from which a search of the whole past is slow.
 	slowSweepSearch = 50 * time.Millisecond
-	// sweepRestFactor is the ratio of the time between slow searches to their duration.
-	sweepRestFactor = 20
+	// sweepPace is the ratio of the time between slow searches to their duration.
+	sweepPace retry.Pace = 20
 	// sweepOverlap extends a window, for messages that commit after they have become undeliverable.
 	sweepOverlap = 2 * time.Second
 )
@@ -28,13 +30,13 @@ type sweepWindow struct {
 	until    time.Time     // when to search the whole past again
 
 	// Tests override these fields.
-	now        func() time.Time
-	slow       time.Duration
-	restFactor int64
+	now  func() time.Time
+	slow time.Duration
+	pace retry.Pace
 }
 
 func newSweepWindow() *sweepWindow {
-	w := &sweepWindow{now: time.Now, slow: slowSweepSearch, restFactor: sweepRestFactor} //nolint:forbidigo // Measures local intervals.
+	w := &sweepWindow{now: time.Now, slow: slowSweepSearch, pace: sweepPace} //nolint:forbidigo // Measures local intervals.
 	w.searched = w.now()
 	return w
 }
@@ -73,6 +75,6 @@ func (w *sweepWindow) end(ctx context.Context, search sweepSearch, took time.Dur
 	cost := min(took, w.took)
 	w.took = took
 	if cost >= w.slow {
-		w.until = w.now().Add(min(time.Duration(w.restFactor)*cost, rescanInterval))
+		w.until = w.now().Add(w.pace.UpTo(cost, rescanInterval))
 	}
 }

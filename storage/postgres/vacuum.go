@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -25,9 +26,9 @@ const (
 	// frequent on large tables, where scanning every index is expensive.
 	vacuumRows  = 20_000
 	vacuumShare = 0.05
-	// After a VACUUM, the replica waits vacuumPauseFactor times as long as the VACUUM took before it
+	// After a VACUUM, the replica waits vacuumPace times as long as the VACUUM took before it
 	// vacuums the same table again.
-	vacuumPauseFactor = 8
+	vacuumPace retry.Pace = 8
 	// vacuumMaxBackoff caps the exponential backoff after a VACUUM that removed few rows. The
 	// backoff applies only if the database role cannot see other sessions, and so cannot tell when
 	// the long-running transaction that hinders VACUUM ends.
@@ -174,7 +175,7 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		err := s.vacuumTable(ctx, t.Name)
 		took := now().Sub(start)
 		v.horizon[t.Name] = t.Horizon
-		v.notBefore[t.Name] = now().Add(vacuumPauseFactor * took)
+		v.notBefore[t.Name] = now().Add(vacuumPace.After(took))
 		if err != nil {
 			if ctx.Err() == nil {
 				s.vacuums.add(func(st *storage.VacuumStats) {

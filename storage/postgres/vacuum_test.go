@@ -149,7 +149,7 @@ func TestVacuumBacksOffForInvisibleSnapshot(t *testing.T) {
 	require.Equal(t, []string{"message"}, done)
 	require.EqualValues(t, 1, s.Vacuums().Done)
 	// Only the regular pause remains, which is proportional to the duration of the VACUUM.
-	require.Less(t, v.Backoff("message"), postgres.VacuumPauseFactor*time.Since(start))
+	require.Less(t, v.Backoff("message"), postgres.VacuumPace.After(time.Since(start)))
 }
 
 // The store reports the age of a transaction that hinders VACUUM, both in its statistics and in a

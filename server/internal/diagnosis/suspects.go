@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/catalog/counts"
 	"github.com/queuebox/queuebox/server/internal/telemetry/history"
@@ -22,8 +23,8 @@ import (
 const (
 	// A survey examines at most maxExamined queues, and begins no examination after maxExamineTime.
 	maxExamined, maxExamineTime = 100, 250 * time.Millisecond
-	// The next examinations wait for examinePause times as long as the last ones took.
-	examinePause = 40
+	// The next examinations wait for examinePace times as long as the last ones took.
+	examinePace retry.Pace = 40
 	// unexaminedGrace is how long a likely suspect may wait for its examination before its diagnosis
 	// counts as incomplete.
 	unexaminedGrace = time.Minute
@@ -243,7 +244,7 @@ func (dg *Diagnoser) examineSuspects(ctx context.Context, queues []counts.Queue)
 		}
 		// The cap keeps a database stall from postponing the next examinations for long.
 		took := min(now.Sub(began), 2*maxExamineTime)
-		dg.verdicts.next = now.Add(examinePause * took)
+		dg.verdicts.next = now.Add(examinePace.After(took))
 		if took >= maxExamineTime || errors.Is(err, storage.ErrUnavailable) || ctx.Err() != nil {
 			return
 		}

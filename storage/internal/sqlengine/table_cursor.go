@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -23,10 +24,10 @@ const (
 	// than cursorAdvanceInterval after their id was allocated, and those that a restore or failover
 	// put there (I6).
 	//
-	// The time between full scans is the last one's duration multiplied by fullScanFactor, up to
+	// The time between full scans is the last one's duration multiplied by fullScanPace, up to
 	// fullScanInterval. While full scans are fast, nearly every scan is a full scan.
-	fullScanInterval = 30 * time.Second
-	fullScanFactor   = 20
+	fullScanInterval            = 30 * time.Second
+	fullScanPace     retry.Pace = 20
 )
 
 // tableCursor tracks the id at which scans of a table start. It is used for the two tables in which
@@ -69,7 +70,7 @@ func (b *tableCursor) finish(from int64, err error) {
 	if err != nil {
 		b.interval = 0
 	} else if from == 0 {
-		b.interval = min(fullScanFactor*b.now().Sub(b.rescanned), fullScanInterval)
+		b.interval = fullScanPace.UpTo(b.now().Sub(b.rescanned), fullScanInterval)
 	}
 }
 

@@ -380,7 +380,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	defer q.mu.Unlock()
 	if s.longRescan {
 		q.activeSince = time.Time{}
-		q.delayLongRescan(max(rescanInterval, restFactor*q.d.cfg.Now().Sub(s.sent)))
+		q.delayLongRescan(max(rescanInterval, scanPace.After(q.d.cfg.Now().Sub(s.sent))))
 	}
 	if err != nil {
 		// The failed statement may have committed, or a failover may have lost earlier commits.

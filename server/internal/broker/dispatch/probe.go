@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -14,13 +15,13 @@ import (
 const (
 	// These constants set the interval between ready probes, which search for messages that a scan
 	// cursor skipped. The minimum limits database load (W4), and the maximum limits how long a
-	// skipped message waits (W7). Within those bounds, the interval is at least restFactor
+	// skipped message waits (W7). Within those bounds, the interval is at least scanPace
 	// times the last probe's duration, so that slow probes run less often. Probes are slow while a
 	// long-running transaction prevents the cleanup of old row versions.
 	minProbeInterval = 15 * time.Second
 	maxProbeInterval = 25 * time.Second
-	// restFactor keeps ready probes and long rescans to 5% of the elapsed time (C12).
-	restFactor = 20
+	// scanPace keeps ready probes and long rescans to 5% of the elapsed time (C12).
+	scanPace retry.Pace = 20
 	// probeRetryDelay is the minimum delay after a probe that failed, found a message or saw a lease
 	// about to end.
 	probeRetryDelay = time.Second
@@ -72,7 +73,7 @@ func (q *queue) runProbe(u gate.User, p storage.ProbeReadyParams, scheduled time
 		// Nobody announces the end of a lease whose replica has stopped.
 		minDelay = min(minDelay, max(res.NextLeaseEnd.Sub(res.Now), probeRetryDelay))
 	}
-	rest := restFactor * now.Sub(began)
+	rest := scanPace.After(now.Sub(began))
 	delay := max(rest, minDelay)
 	q.probing = false
 	q.busyProbeAt = now.Add(max(rest, busyProbeInterval))

@@ -20,9 +20,9 @@ const (
 	// revoking a claim and sending the notification.
 	pollInterval          = 700 * time.Millisecond
 	pollIntervalListening = 10 * time.Second
-	// idleFactor limits the database load of polling. The pause after a poll is at least idleFactor
+	// pollPace limits the database load of polling. The pause after a poll is at least pollPace
 	// times as long as the poll took.
-	idleFactor = 3
+	pollPace retry.Pace = 3
 )
 
 // status is the state of a claim at database time dbNow.
@@ -105,7 +105,7 @@ func (t *Table) nextPoll(spent time.Duration) ([]storage.HeldClaim, time.Duratio
 	now := t.cfg.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if wait := max(t.pollAt.Sub(now), idleFactor*spent); wait > 0 && !t.pollAt.IsZero() {
+	if wait := max(t.pollAt.Sub(now), pollPace.After(spent)); wait > 0 && !t.pollAt.IsZero() {
 		t.pollAt = now.Add(wait)
 		return nil, wait
 	}

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -14,9 +15,9 @@ const (
 	// clockPageSize is larger than pageSize because Store.CorrectTimes rarely changes a row.
 	clockPageSize = 2 * pageSize
 	// Unless the clock is seen to jump, a scan for wrong times is followed by a pause of
-	// clockRestFactor times its database time, and at least minClockRest.
-	clockRestFactor = 1000
-	minClockRest    = time.Minute
+	// clockPace times its database time, and at least minClockRest.
+	clockPace    retry.Pace = 1000
+	minClockRest            = time.Minute
 )
 
 // clockReading is one reading of the database clock. The fields began and ended hold the local
@@ -99,11 +100,11 @@ func (r *Runner) correctTimes() job {
 		spent += took
 		switch {
 		case cursor != storage.Ref{}:
-			return min(pauseFactor*took, maxPause), err
+			return pagePace.UpTo(took, maxPause), err
 		case found: // a row may have been locked
 			return sweepInterval, err
 		default:
-			return r.jitter(max(clockRestFactor*spent, minClockRest), 5), err
+			return r.jitter(max(clockPace.After(spent), minClockRest), 5), err
 		}
 	}
 	return job{name: "clock", timeout: r.cfg.StatementTimeout, step: next, wake: r.clockSetBack}

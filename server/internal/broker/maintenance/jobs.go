@@ -78,7 +78,7 @@ func (r *Runner) paged(name string, interval time.Duration, jitterDivisor float6
 		if failedEntirely(err) {
 			return 0, err
 		}
-		pause := min(pauseFactor*r.cfg.Now().Sub(began), maxPause)
+		pause := pagePace.UpTo(r.cfg.Now().Sub(began), maxPause)
 		if !more {
 			pause = max(pause, r.jitter(interval, jitterDivisor))
 		}
@@ -172,13 +172,13 @@ func (r *Runner) announce(queueIDs []int64, began, now time.Time) {
 
 // retention returns the job that deletes rows whose retention period has ended (D6). The job must
 // delete messages as fast as workers finish them. Its pause between batches is therefore at most
-// the duration of the last batch, rather than pauseFactor times that duration.
+// the duration of the last batch, rather than pagePace times that duration.
 func (r *Runner) retention() job {
 	caughtUp := r.cfg.Now()
 	interval := retentionInterval
 	next := func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
-		res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize, SearchPause: pauseFactor})
+		res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize, SearchPause: int(pagePace)})
 		r.deleted.Add(float64(res.Deleted))
 		if res.More || res.Deleted > 0 || err != nil {
 			interval = retentionInterval

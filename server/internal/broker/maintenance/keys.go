@@ -130,7 +130,7 @@ func (r *Runner) keys() job {
 			}
 			nextScan = now.Add(idleScanPause)
 			if busy {
-				nextScan = now.Add(min(pauseFactor*now.Sub(began), maxPause))
+				nextScan = now.Add(pagePace.UpTo(now.Sub(began), maxPause))
 			}
 		}
 		more = res.More || len(p.Claimed) == pageSize && len(res.Retry) < pageSize

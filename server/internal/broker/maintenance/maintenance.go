@@ -13,13 +13,14 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
 const (
-	// pauseFactor limits the database load of the jobs created by [Runner.paged]. After each batch
-	// of rows, such a job pauses pauseFactor times as long as the batch took, up to maxPause.
-	pauseFactor = 20
+	// pagePace limits the database load of the jobs created by [Runner.paged]. After each batch
+	// of rows, such a job pauses pagePace times as long as the batch took, up to maxPause.
+	pagePace retry.Pace = 20
 	// maxPause caps the pause between batches, which is proportional to the last batch's duration.
 	// Without the cap, one stalled storage call could suspend a job for minutes (O9).
 	maxPause = 3 * time.Second

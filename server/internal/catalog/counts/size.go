@@ -62,7 +62,7 @@ func (c *Cache) prompt(ctx context.Context, queueID int64) (n count, found bool,
 	large := n.rows() >= storage.DefaultCountLimit
 	ttl := sizeTTL
 	if large {
-		ttl = min(max(ttl, surveyFactor*n.ended.Sub(n.began)), maxSizeTTL)
+		ttl = min(max(ttl, surveyPace.After(n.ended.Sub(n.began))), maxSizeTTL)
 	}
 	age := c.cfg.Now().Sub(n.ended)
 	if age < ttl {

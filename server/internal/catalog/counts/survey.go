@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -17,13 +18,13 @@ const (
 	// enough for about 2,000 queues.
 	SurveyWait = 2 * time.Second
 	// The time between the starts of two surveys is at least minSurveyInterval, and at least
-	// surveyFactor times the duration of the first. Idle queues are paced separately, so that
+	// surveyPace times the duration of the first. Idle queues are paced separately, so that
 	// thousands of them do not delay the others. Each kind keeps one database connection busy for up
 	// to 5% of the time. No statement counts for more than maxCost, or a database stall would postpone
 	// the next survey.
-	minSurveyInterval = time.Second
-	surveyFactor      = 20
-	maxCost           = 250 * time.Millisecond
+	minSurveyInterval            = time.Second
+	surveyPace        retry.Pace = 20
+	maxCost                      = 250 * time.Millisecond
 	// failedCountTTL is how long Scrape still reports a queue's last count if refreshing it fails.
 	// The time is limited because Prometheus queries take the maximum across replicas, so one
 	// replica's stale count could hide the current counts of the others.
@@ -173,9 +174,9 @@ func (c *Cache) startSurvey() (done <-chan struct{}, began time.Time) {
 		cost, idleCost, err := c.runSurvey(c.life, full)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.next = s.began.Add(max(minSurveyInterval, surveyFactor*cost))
+		s.next = s.began.Add(max(minSurveyInterval, surveyPace.After(cost)))
 		if full {
-			s.nextFull = s.began.Add(surveyFactor * idleCost)
+			s.nextFull = s.began.Add(surveyPace.After(idleCost))
 		}
 		if err != nil && !s.failing && c.life.Err() == nil {
 			c.cfg.Logger.WarnContext(c.life, "cannot count messages for the queue gauges; retrying at the next scrape", slog.Any("error", err))

@@ -23,8 +23,9 @@ const (
 	maxWriteDelay = 2 * time.Second
 	// callTimeout limits the counts of one Step, and the writes.
 	callTimeout = 10 * time.Second
-	// A Step counts at most maxCounts queues, and counting takes 1/countFactor of the time.
-	maxCounts, countFactor = 50, 200
+	// A Step counts at most maxCounts queues, and counting takes 1/countPace of the time.
+	maxCounts            = 50
+	countPace retry.Pace = 200
 	// maxPending limits the points that wait for the database to accept writes again.
 	maxPending = 100_000
 )
@@ -85,7 +86,7 @@ func (l *Log) Run(ctx context.Context) {
 		b := l.endBatch(ctx)
 		if began := l.cfg.Now(); !began.Before(nextCount) {
 			l.count(ctx, b)
-			nextCount = began.Add(min(countFactor*l.cfg.Now().Sub(began), time.Hour))
+			nextCount = began.Add(countPace.UpTo(l.cfg.Now().Sub(began), time.Hour))
 		}
 		_ = retry.Sleep(ctx, rand.N(maxWriteDelay)) //nolint:gosec // jitter
 		err := l.write(ctx)
@@ -168,7 +169,7 @@ func (l *Log) count(ctx context.Context, b batch) {
 	// Adjusted is only an estimate, so the queues with a negative one come first.
 	ids := slices.SortedStableFunc(maps.Keys(counted), func(x, y int64) int { return cmp.Compare(min(counted[x].Adjusted, 0), min(counted[y].Adjusted, 0)) })
 	for i, id := range ids {
-		if i == maxCounts || l.cfg.Now().Sub(began) > Step/countFactor/2 {
+		if i == maxCounts || countPace.After(l.cfg.Now().Sub(began)) > Step/2 {
 			break
 		}
 		if st, err := l.cfg.Store.QueueStats(ctx, id, storage.CountOptions{}); err == nil {
