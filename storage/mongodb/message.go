@@ -82,7 +82,13 @@ func (m *message) nextLimit(q *queue) int32 {
 func (m *message) undeliverable(now time.Time) bool { return m.Task == taskEnd && !m.At.After(now) }
 
 func (m *message) attempt(now time.Time) core.Attempt {
-	return core.Attempt{CancelRequested: m.CancelRequested, Expired: m.expired(now), Number: m.Attempt, Max: m.MaxAttempts}
+	return core.Attempt{
+		CancelRequested: m.CancelRequested,
+		Replaced:        m.Replaced,
+		Expired:         m.expired(now),
+		Number:          m.Attempt,
+		Max:             m.MaxAttempts,
+	}
 }
 
 // retained reports whether the message is unfinished or within its queue's retention period.
@@ -276,10 +282,6 @@ func (m *message) terminate(q *queue, now time.Time) storage.SweptMessage {
 func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) core.Record {
 	rec := core.Record{Action: it.Action, SettleTime: at}
 	rec.Outcome, rec.DeadReason = core.Decide(it.Action, m.attempt(at))
-	if m.Replaced && it.Action == storage.ActionDeadLetter {
-		rec.Outcome = storage.OutcomeCancelled
-		rec.DeadReason = storage.DeadReasonNone
-	}
 	failed := it.Action == storage.ActionRetry || it.Action == storage.ActionDeadLetter
 	if failed {
 		m.recordFailure(storage.AttemptOutcome(it.Action), at, it.Error)

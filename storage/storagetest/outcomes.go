@@ -22,8 +22,10 @@ func outcomeTests() []testCase {
 	}
 }
 
-// forEachAttempt claims one message for each combination of cancellation request, expiry, attempt
-// limit and ordering key. The callback must end the claim and return the expected outcome, which
+// forEachAttempt claims one message for each combination of cancellation request or replacement,
+// expiry, attempt limit and ordering key.
+//
+// The callback must end the claim and return the expected outcome, which
 // forEachAttempt compares with the stored message.
 func forEachAttempt(t *testing.T, e *env, end func(*env, storage.Claimed, core.Attempt) (storage.Outcome, storage.DeadReason)) {
 	t.Helper()
@@ -40,6 +42,10 @@ func forEachAttempt(t *testing.T, e *env, end func(*env, storage.Claimed, core.A
 					messages = append(messages, e.message(expires(expiry), maxAttempts(limit), ordered(key)))
 					attempts = append(attempts, core.Attempt{CancelRequested: cancel, Expired: expiry.Equal(now), Number: 1, Max: limit})
 				}
+				if !cancel {
+					messages = append(messages, e.message(expires(expiry), maxAttempts(limit), replacing(0), ordered(strconv.Itoa(len(messages)))))
+					attempts = append(attempts, core.Attempt{Replaced: true, Expired: expiry.Equal(now), Number: 1, Max: limit})
+				}
 			}
 		}
 	}
@@ -50,6 +56,9 @@ func forEachAttempt(t *testing.T, e *env, end func(*env, storage.Claimed, core.A
 	for i, a := range attempts {
 		if a.CancelRequested {
 			require.Equal(t, storage.StateProcessing, e.cancel(t, refs[i]))
+		}
+		if a.Replaced {
+			e.enqueueOne(t, replacing(0), ordered(messages[i].OrderingKey))
 		}
 		outcome, reason := end(e, claims[i], a)
 		m := e.get(t, refs[i])

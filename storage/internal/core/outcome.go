@@ -6,11 +6,13 @@ import "github.com/queuebox/queuebox/storage"
 // claim is settled (ended) or revoked.
 type Attempt struct {
 	CancelRequested bool
+	Replaced        bool  // a newer version has arrived, and nobody has requested cancellation
 	Expired         bool  // the message's expire time has passed
 	Number, Max     int32 // Max is 0 if attempts are unlimited
 }
 
-// Decide returns the outcome of settling a valid claim. Complete and DeadLetter always take effect.
+// Decide returns the outcome of settling a valid claim. Complete always takes effect. Any other action
+// cancels a replaced message, because a dead letter could be redriven after its successor (DB4).
 // Retry and Release normally requeue the message, but they cancel it if cancellation was requested
 // (S14) and dead-letter it if it has expired (E7). Retry also dead-letters a message that has no
 // delivery attempts left (S4).
@@ -21,6 +23,8 @@ func Decide(action storage.Action, a Attempt) (storage.Outcome, storage.DeadReas
 	switch {
 	case action == storage.ActionComplete:
 		return storage.OutcomeCompleted, storage.DeadReasonNone
+	case a.Replaced:
+		return storage.OutcomeCancelled, storage.DeadReasonNone
 	case action == storage.ActionDeadLetter:
 		return storage.OutcomeDead, storage.DeadReasonRejected
 	case a.CancelRequested:

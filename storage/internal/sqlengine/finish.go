@@ -215,9 +215,9 @@ func (c *session) finish(
 			continue
 		}
 		seen[k.id] = true
-		if m.outcome != storage.OutcomeCompleted && m.replaced {
-			m.outcome = storage.OutcomeCancelled // a newer version may have arrived after the mark
-			m.reason = storage.DeadReasonNone
+		// A newer version may have arrived after the mark. A retry and a dead letter then end alike.
+		if m.replaced && m.outcome != storage.OutcomeCompleted {
+			m.outcome, m.reason = core.Decide(storage.ActionRetry, core.Attempt{Replaced: true})
 		}
 		id := []any{m.id}
 		state := core.StateAfter(m.outcome)

@@ -82,6 +82,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	}
 	out.Revoked = true
 	out.Now = now.UTC()
+	attempt.Replaced = t.replaced
 	outcome, reason := core.DecideRevoke(p.Refund, attempt)
 	end := deadMove{ref: p.Ref, ties: t, state: core.StateAfter(outcome), reason: reason, action: storage.ActionRevoke, refund: p.Refund}
 	clock := arg("now", c.s.engine.Values.Time(out.Now))

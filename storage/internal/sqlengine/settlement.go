@@ -72,10 +72,6 @@ func (c *session) settle(
 		default:
 			settled[it.Ref.Position] = true
 			outcome, reason := core.Decide(it.Action, f.attempt)
-			if outcome != storage.OutcomeCompleted && f.replaced {
-				outcome = storage.OutcomeCancelled
-				reason = storage.DeadReasonNone
-			}
 			all = append(all, decision{settleRow: f, outcome: outcome, reason: reason})
 		}
 	}
@@ -119,6 +115,7 @@ func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement
 		var f settleRow
 		var at, end sql.NullTime
 		err := rows.Scan(f.after(&f.item, &at, &end, &f.attempt.CancelRequested, &f.attempt.Expired, &f.attempt.Number, &f.attempt.Max)...)
+		f.attempt.Replaced = f.replaced
 		f.leaseEnd = utc(end)
 		if utc(at).After(now) {
 			now = utc(at)
