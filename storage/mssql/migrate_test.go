@@ -54,7 +54,7 @@ func (d *database) respond(r faketds.Request) faketds.Response {
 		return serverRow(goodServer)
 	case strings.Contains(r.Text, "SELECT version_id"):
 		text, _ := schemaFiles.ReadFile("migrations/00001_schema.sql")
-		sum := cmp.Or(d.checksum, schema.Checksum(string(text)))
+		sum := cmp.Or(d.checksum, schema.Checksum(sqlfile.Expand(string(text))))
 		return rows([]string{"version_id", "checksum"}, []any{int64(0), sum}, []any{min(d.version, 1), sum}, []any{d.version, sum})
 	case strings.Contains(r.Text, "MIN(c.name)"):
 		return rows([]string{"count"}, []any{int64(0)}) // makes the store read the names

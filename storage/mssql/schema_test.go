@@ -11,6 +11,8 @@ import (
 
 	"github.com/sqlc-dev/teesql/ast"
 	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 type column struct {
@@ -95,7 +97,7 @@ func migrations(t *testing.T) string {
 	for _, name := range files {
 		raw, err := os.ReadFile(name)
 		require.NoError(t, err)
-		b.Write(raw)
+		b.WriteString(sqlfile.Expand(string(raw)))
 	}
 	return b.String()
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/wireid"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // Each engine has its own copy of the SQL interface, and the conformance suite can check SQL
@@ -75,7 +76,7 @@ func routines(t *testing.T, engine string) string {
 		require.NoError(t, err)
 		text = append(text, raw...)
 	}
-	return regexp.MustCompile(`(?m)^\s*--.*\n`).ReplaceAllString(string(text), "")
+	return regexp.MustCompile(`(?m)^\s*--.*\n`).ReplaceAllString(sqlfile.Expand(string(text)), "")
 }
 
 var (

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 // name matches an identifier and captures it without its schema qualifier.
@@ -36,7 +38,7 @@ func Load(files fs.FS, d Dialect) (*Schema, error) {
 	}
 	s := &Schema{Dialect: d}
 	for _, path := range paths {
-		text, err := fs.ReadFile(files, path)
+		source, err := fs.ReadFile(files, path)
 		if err != nil {
 			return nil, err
 		}
@@ -44,11 +46,12 @@ func Load(files fs.FS, d Dialect) (*Schema, error) {
 		if s.Version, err = strconv.ParseInt(number, 10, 64); err != nil {
 			return nil, fmt.Errorf("parse the version in migration file name %s: %w", path, err)
 		}
-		m := migration{version: s.Version, checksum: Checksum(string(text))}
+		text := sqlfile.Expand(string(source)) // the checksum covers the numbers, not their names
+		m := migration{version: s.Version, checksum: Checksum(text)}
 		if d.Rewrite != nil {
-			text = []byte(d.Rewrite(string(text)))
+			text = d.Rewrite(text)
 		}
-		m.statements = split(string(text))
+		m.statements = split(text)
 		s.migrations = append(s.migrations, m)
 		for _, statement := range m.statements {
 			s.parse(statement)

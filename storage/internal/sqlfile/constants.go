@@ -1,6 +1,8 @@
 package sqlfile
 
 import (
+	"strconv"
+	"strings"
 	"text/template"
 
 	"github.com/queuebox/queuebox/storage"
@@ -8,7 +10,6 @@ import (
 
 // constants names the numbers that the tables store, so that a statement reads
 // "state = {{state.pending}}". The database still sees a literal, which a partial index requires.
-// Migrations use the numbers themselves, because a released migration never changes.
 func constants() template.FuncMap {
 	return template.FuncMap{
 		"state": names(map[string]storage.State{
@@ -57,4 +58,18 @@ func names[T ~int16](values map[string]T) func() map[string]int16 {
 		numbers[name] = int16(value) // T may print itself as text
 	}
 	return func() map[string]int16 { return numbers }
+}
+
+// Expand replaces the names of constants in a migration, such as {{state.pending}}, with their
+// numbers. It leaves other placeholders alone.
+func Expand(text string) string {
+	var pairs []string
+	for kind, function := range constants() {
+		if numbers, ok := function.(func() map[string]int16); ok {
+			for name, number := range numbers() {
+				pairs = append(pairs, "{{"+kind+"."+name+"}}", strconv.Itoa(int(number)))
+			}
+		}
+	}
+	return strings.NewReplacer(pairs...).Replace(text)
 }

@@ -135,7 +135,7 @@ CREATE TABLE queuebox.message (
     id                bigint IDENTITY NOT NULL,
     queue_id          bigint NOT NULL,
     stage             tinyint NOT NULL,
-    state             tinyint NOT NULL CONSTRAINT message_state_pending DEFAULT 0,
+    state             tinyint NOT NULL CONSTRAINT message_state_pending DEFAULT {{state.pending}},
     neg_priority      bigint NOT NULL,
     ready_time        datetime2(6) NOT NULL,
     create_time       datetime2(6) NOT NULL,
@@ -149,8 +149,9 @@ CREATE TABLE queuebox.message (
     waits_for         tinyint NOT NULL CONSTRAINT message_waits_for_nothing DEFAULT 0,
     -- The columns of message_group. They are NULL unless the message is a member or a waiting callback.
     wait_name         AS (CASE WHEN after_batch IS NULL THEN group_key ELSE after_batch END) PERSISTED,
-    wait_rank         AS (CASE WHEN group_key IS NULL THEN NULL WHEN waits_for = 1 THEN neg_priority ELSE 0 END) PERSISTED,
-    wait_time         AS (CASE WHEN waits_for = 1 OR waits_for = 2 THEN ready_time END) PERSISTED,
+    wait_rank         AS (CASE WHEN group_key IS NULL THEN NULL WHEN waits_for = {{waits.slot}} THEN neg_priority
+        ELSE 0 END) PERSISTED,
+    wait_time         AS (CASE WHEN waits_for = {{waits.slot}} OR waits_for = {{waits.time}} THEN ready_time END) PERSISTED,
     token             uniqueidentifier NULL,
     lease_us          bigint NULL,
     attempt           int NOT NULL CONSTRAINT message_attempt_zero DEFAULT 0,
@@ -167,10 +168,11 @@ CREATE TABLE queuebox.message (
     -- A claim or renewal changes it only for a member of a group, or if the lease is the last or
     -- outlasts expire_time.
     sweep_time        AS (CASE
-        WHEN state = 0 AND cancel_requested = 1 THEN create_time
-        WHEN state = 1 AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0 AND attempt >= max_attempts)
+        WHEN state = {{state.pending}} AND cancel_requested = 1 THEN create_time
+        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0
+            AND attempt >= max_attempts)
             OR group_key IS NOT NULL) THEN lease_end
-        WHEN state < 2 THEN expire_time END) PERSISTED,
+        WHEN state < {{state.completed}} THEN expire_time END) PERSISTED,
     -- The settlement mark: the outcome recorded by a client transaction (E12).
     outcome           smallint NULL,
     mark_action       smallint NULL,
@@ -211,7 +213,7 @@ CREATE INDEX message_sweep ON queuebox.message (queue_id, sweep_time, id) WITH (
 CREATE INDEX message_queue ON queuebox.message (queue_id, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 -- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON queuebox.message (key_id)
-    WHERE key_id IS NOT NULL AND waits_for < 3 WITH (ALLOW_PAGE_LOCKS = OFF);
+    WHERE key_id IS NOT NULL AND waits_for < {{waits.key}} WITH (ALLOW_PAGE_LOCKS = OFF);
 -- The messages of each ordering key, in order. The index omits stage so that a claim never moves an
 -- entry: a NOLOCK read could miss an entry while it moves.
 CREATE INDEX message_key ON queuebox.message (key_id, id) WITH (ALLOW_PAGE_LOCKS = OFF);
@@ -591,7 +593,7 @@ BEGIN
         @max_attempts int, @cancel bit, @replaced bit, @key_id bigint, @odd int,
         @outcome int, @dead_reason int, @delay_us bigint, @available datetime2(6),
         @retry_min float, @retry_max float, @multiplier float, @jitter float, @power float, @over int, @cut int, @marked int;
-    SELECT @dead_reason = 0, @marked = 0, @cut = 2000;
+    SELECT @dead_reason = {{reason.none}}, @marked = 0, @cut = 2000;
     EXEC queuebox.encode_name N'queue', @queue, @name OUTPUT;
     EXEC queuebox.encode_name N'reason_code', @reason_code;
     -- Decode the id with a well-formed token first, to tell which of the two is malformed.
@@ -617,25 +619,25 @@ BEGIN
         FROM queuebox.message AS m WITH (UPDLOCK, ROWLOCK, REPEATABLEREAD)
         WHERE m.id = @id AND m.queue_id = @queue_id;
     SET @now = SYSUTCDATETIME();
-    IF @state = 1 AND @row_token = @token AND @lease_end > @now AND @position % 2 = @odd
+    IF @state = {{state.processing}} AND @row_token = @token AND @lease_end > @now AND @position % 2 = @odd
     BEGIN
         -- A replaced version is never a dead letter, which could be redriven after its successor (DB4).
         SET @outcome = CASE
-            WHEN @action = 1 THEN 1
-            WHEN @replaced = 1 THEN 5
-            WHEN @action = 3 THEN 3
-            WHEN @cancel = 1 THEN 5
-            WHEN @expire_time <= @now THEN 3
-            WHEN @max_attempts > 0 AND @attempt >= @max_attempts THEN 3
-            ELSE 2 END;
+            WHEN @action = {{action.complete}} THEN {{outcome.completed}}
+            WHEN @replaced = 1 THEN {{outcome.cancelled}}
+            WHEN @action = {{action.dead_letter}} THEN {{outcome.dead}}
+            WHEN @cancel = 1 THEN {{outcome.cancelled}}
+            WHEN @expire_time <= @now THEN {{outcome.dead}}
+            WHEN @max_attempts > 0 AND @attempt >= @max_attempts THEN {{outcome.dead}}
+            ELSE {{outcome.retried}} END;
         SET @dead_reason = CASE
-            WHEN @outcome <> 3 THEN 0
-            WHEN @action = 3 THEN 1
-            WHEN @expire_time <= @now THEN 4
-            ELSE 2 END;
-        IF @outcome = 2 AND @delay_ms IS NOT NULL
+            WHEN @outcome <> {{outcome.dead}} THEN {{reason.none}}
+            WHEN @action = {{action.dead_letter}} THEN {{reason.rejected}}
+            WHEN @expire_time <= @now THEN {{reason.expired}}
+            ELSE {{reason.attempts_exhausted}} END;
+        IF @outcome = {{outcome.retried}} AND @delay_ms IS NOT NULL
             SET @delay_us = CASE WHEN @delay_ms < 0 THEN 0 WHEN @delay_ms > 315360000000 THEN 315360000000 ELSE @delay_ms END * 1000;
-        ELSE IF @outcome = 2
+        ELSE IF @outcome = {{outcome.retried}}
         BEGIN
             -- A retry without an explicit delay uses the queue's retry policy.
             SELECT @retry_min = q.retry_min_us, @retry_max = q.retry_max_us, @multiplier = q.retry_multiplier, @jitter = q.retry_jitter
@@ -675,10 +677,10 @@ BEGIN
         END;
         INSERT INTO queuebox.marked (queue_id, id, key_id) VALUES (@queue_id, @id, @key_id);
         UPDATE queuebox.message WITH (ROWLOCK, REPEATABLEREAD)
-        SET state = 3, lease_end = '9999-12-31T23:59:59.999999', outcome = @outcome, mark_action = @action,
+        SET state = {{state.settling}}, lease_end = '9999-12-31T23:59:59.999999', outcome = @outcome, mark_action = @action,
             mark_dead_reason = @dead_reason, settle_time = @now, mark_delay_us = @delay_us, mark_error = @error,
             mark_reason_code = @reason_code, mark_result = @result
-        WHERE id = @id AND queue_id = @queue_id AND state = 1 AND token = @token AND lease_end > @now;
+        WHERE id = @id AND queue_id = @queue_id AND state = {{state.processing}} AND token = @token AND lease_end > @now;
         SET @marked = @@ROWCOUNT;
     END;
     COMMIT TRANSACTION;
@@ -687,8 +689,11 @@ BEGIN
         THROW 51001, N'queuebox: claim_lost: roll back the transaction', 1;
     END;
     IF @raise = 0
-        SELECT CASE @outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
-            CASE @dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
+        SELECT CASE @outcome WHEN {{outcome.completed}} THEN 'COMPLETED' WHEN {{outcome.retried}} THEN 'RETRIED'
+            WHEN {{outcome.dead}} THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
+            CASE @dead_reason WHEN {{reason.rejected}} THEN 'REJECTED'
+                WHEN {{reason.attempts_exhausted}} THEN 'ATTEMPTS_EXHAUSTED' WHEN {{reason.expired}} THEN 'EXPIRED'
+                ELSE '' END AS dead_reason,
             DATEDIFF_BIG(millisecond, CAST('1970-01-01' AS datetime2(6)), @now) AS settle_time,
             DATEDIFF_BIG(millisecond, CAST('1970-01-01' AS datetime2(6)), @available) AS available_time
         WHERE @marked = 1;
@@ -703,7 +708,7 @@ CREATE PROCEDURE queuebox.complete
 AS
 BEGIN
     SET NOCOUNT ON;
-    EXEC queuebox.mark_settlement 1, 1, @queue, @message_id, @claim_token, NULL, NULL, NULL, @result;
+    EXEC queuebox.mark_settlement 1, {{action.complete}}, @queue, @message_id, @claim_token, NULL, NULL, NULL, @result;
 END;
 -- +goose StatementEnd
 
@@ -715,7 +720,7 @@ CREATE PROCEDURE queuebox.retry
 AS
 BEGIN
     SET NOCOUNT ON;
-    EXEC queuebox.mark_settlement 1, 2, @queue, @message_id, @claim_token, @delay_ms, NULL, @error, NULL;
+    EXEC queuebox.mark_settlement 1, {{action.retry}}, @queue, @message_id, @claim_token, @delay_ms, NULL, @error, NULL;
 END;
 -- +goose StatementEnd
 
@@ -727,7 +732,7 @@ CREATE PROCEDURE queuebox.dead_letter
 AS
 BEGIN
     SET NOCOUNT ON;
-    EXEC queuebox.mark_settlement 1, 3, @queue, @message_id, @claim_token, NULL, @reason_code, @error, NULL;
+    EXEC queuebox.mark_settlement 1, {{action.dead_letter}}, @queue, @message_id, @claim_token, NULL, @reason_code, @error, NULL;
 END;
 -- +goose StatementEnd
 
@@ -742,10 +747,12 @@ BEGIN
     SET NOCOUNT ON;
     DECLARE @number int;
     -- Compare bytes, because the database's collation ignores trailing spaces and may ignore case.
-    SET @number = CASE CAST(@action AS varbinary(max)) WHEN CAST(N'complete' AS varbinary(max)) THEN 1
-        WHEN CAST(N'retry' AS varbinary(max)) THEN 2 WHEN CAST(N'dead_letter' AS varbinary(max)) THEN 3 END;
-    SELECT @reason_code = CASE WHEN @number = 3 THEN @reason_code END, @error = CASE WHEN @number <> 1 THEN @error END,
-        @result = CASE WHEN @number = 1 THEN @result END;
+    SET @number = CASE CAST(@action AS varbinary(max)) WHEN CAST(N'complete' AS varbinary(max)) THEN {{action.complete}}
+        WHEN CAST(N'retry' AS varbinary(max)) THEN {{action.retry}}
+            WHEN CAST(N'dead_letter' AS varbinary(max)) THEN {{action.dead_letter}} END;
+    SELECT @reason_code = CASE WHEN @number = {{action.dead_letter}} THEN @reason_code END, @error = CASE
+        WHEN @number <> {{action.complete}} THEN @error END,
+        @result = CASE WHEN @number = {{action.complete}} THEN @result END;
     EXEC queuebox.mark_settlement 0, @number, @queue, @message_id, @claim_token, @delay_ms, @reason_code, @error, @result;
 END;
 -- +goose StatementEnd
@@ -770,21 +777,25 @@ BEGIN
         @available = DATEADD(microsecond, CAST(m.mark_delay_us % 1000000 AS int),
             DATEADD(second, CAST(m.mark_delay_us / 1000000 AS int), m.settle_time))
     FROM queuebox.message AS m WITH (READCOMMITTEDLOCK)
-    WHERE m.id = @id AND m.queue_id = @queue_id AND m.state = 3 AND m.token = @token;
+    WHERE m.id = @id AND m.queue_id = @queue_id AND m.state = {{state.settling}} AND m.token = @token;
     IF @outcome IS NULL
         SELECT @outcome = s.outcome, @dead_reason = s.dead_reason, @settle_time = s.settle_time, @available = s.available_time
         FROM queuebox.settlement AS s WITH (READCOMMITTEDLOCK)
-        WHERE s.id = @id AND s.token = @token AND s.queue_id = @queue_id AND s.action <> 5;
+        WHERE s.id = @id AND s.token = @token AND s.queue_id = @queue_id AND s.action <> {{action.revoke}};
     IF @outcome IS NULL
-        SELECT @outcome = 1, @settle_time = c.finish_time
+        SELECT @outcome = {{outcome.completed}}, @settle_time = c.finish_time
         FROM queuebox.completed AS c WITH (READCOMMITTEDLOCK)
         WHERE c.id = @id AND c.queue_id = @queue_id AND c.token = @token;
     IF @outcome IS NULL
-        SELECT @outcome = CASE d.state WHEN 5 THEN 5 ELSE 3 END, @dead_reason = d.dead_reason, @settle_time = d.finish_time
+        SELECT @outcome = CASE d.state WHEN {{state.cancelled}} THEN {{outcome.cancelled}}
+            ELSE {{outcome.dead}} END, @dead_reason = d.dead_reason, @settle_time = d.finish_time
         FROM queuebox.dead AS d WITH (READCOMMITTEDLOCK)
-        WHERE d.id = @id AND d.queue_id = @queue_id AND d.token = @token AND d.action NOT IN (0, 5);
-    SELECT CASE @outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' WHEN 4 THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,
-        CASE @dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
+        WHERE d.id = @id AND d.queue_id = @queue_id AND d.token = @token AND d.action NOT IN ({{action.none}}, {{action.revoke}});
+    SELECT CASE @outcome WHEN {{outcome.completed}} THEN 'COMPLETED' WHEN {{outcome.retried}} THEN 'RETRIED'
+        WHEN {{outcome.dead}} THEN 'DEAD' WHEN {{outcome.released}} THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,
+        CASE @dead_reason WHEN {{reason.rejected}} THEN 'REJECTED'
+            WHEN {{reason.attempts_exhausted}} THEN 'ATTEMPTS_EXHAUSTED' WHEN {{reason.expired}} THEN 'EXPIRED'
+            ELSE '' END AS dead_reason,
         DATEDIFF_BIG(millisecond, CAST('1970-01-01' AS datetime2(6)), @settle_time) AS settle_time,
         DATEDIFF_BIG(millisecond, CAST('1970-01-01' AS datetime2(6)), @available) AS available_time
     WHERE @outcome IS NOT NULL;

@@ -111,7 +111,7 @@ CREATE TABLE IF NOT EXISTS message (
     id                BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id          BIGINT NOT NULL,
     stage             TINYINT NOT NULL,
-    state             TINYINT NOT NULL DEFAULT 0,
+    state             TINYINT NOT NULL DEFAULT {{state.pending}},
     neg_priority      BIGINT NOT NULL,
     ready_time        DATETIME(6) NOT NULL,
     create_time       DATETIME(6) NOT NULL,
@@ -126,11 +126,13 @@ CREATE TABLE IF NOT EXISTS message (
     -- The columns of message_group. They are NULL unless the message is a member or a waiting callback.
     wait_name         VARCHAR(255) GENERATED ALWAYS AS (COALESCE(after_batch, group_key)) STORED,
     wait_rank         BIGINT GENERATED ALWAYS AS (CASE
-        WHEN group_key IS NULL THEN NULL WHEN waits_for = 1 THEN neg_priority WHEN waits_for = 0 THEN state <> 0 ELSE 0 END) STORED,
+        WHEN group_key IS NULL THEN NULL WHEN waits_for = {{waits.slot}} THEN neg_priority
+            WHEN waits_for = {{waits.nothing}} THEN state <> {{state.pending}} ELSE 0 END) STORED,
     wait_time         DATETIME(6) GENERATED ALWAYS AS (CASE WHEN waits_for IN (1, 2) THEN ready_time END) STORED,
     -- key_id if this message is the head of its ordering key, otherwise NULL. If it were VIRTUAL,
     -- MariaDB would rebuild the table to add a column.
-    head_of           BIGINT GENERATED ALWAYS AS (CASE WHEN stage < 2 OR waits_for < 3 THEN key_id END) STORED,
+    head_of           BIGINT GENERATED ALWAYS AS (CASE
+        WHEN stage < {{stage.parked}} OR waits_for < {{waits.key}} THEN key_id END) STORED,
     token             BINARY(16),
     lease_us          BIGINT,
     attempt           INT NOT NULL DEFAULT 0,
@@ -148,10 +150,11 @@ CREATE TABLE IF NOT EXISTS message (
     -- A claim or renewal changes it only for a member of a group, or if the lease is the last or
     -- outlasts expire_time.
     sweep_time        DATETIME(6) GENERATED ALWAYS AS (CASE
-        WHEN state = 0 AND cancel_requested = 1 THEN create_time
-        WHEN state = 1 AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0 AND attempt >= max_attempts)
+        WHEN state = {{state.pending}} AND cancel_requested = 1 THEN create_time
+        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0
+            AND attempt >= max_attempts)
             OR group_key IS NOT NULL) THEN lease_end
-        WHEN state < 2 AND expire_time IS NOT NULL THEN expire_time ELSE TIMESTAMP'9999-12-31 00:00:00' END) STORED,
+        WHEN state < {{state.completed}} AND expire_time IS NOT NULL THEN expire_time ELSE TIMESTAMP'9999-12-31 00:00:00' END) STORED,
     -- The settlement mark: the outcome recorded by a client transaction (E12).
     outcome           SMALLINT,
     mark_action       SMALLINT,
@@ -551,7 +554,7 @@ BEGIN
     DECLARE v_cancel, v_replaced, v_odd BOOLEAN;
     DECLARE v_key_id BIGINT;
     DECLARE v_outcome INT;
-    DECLARE v_dead_reason INT DEFAULT 0;
+    DECLARE v_dead_reason INT DEFAULT {{reason.none}};
     DECLARE v_delay_us BIGINT;
     DECLARE v_cut INT DEFAULT 2000;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_state = NULL;
@@ -578,20 +581,21 @@ BEGIN
             FROM message AS m WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id FOR UPDATE;
     END IF;
     SET v_now = {{utc}};
-    IF v_state = 1 AND v_row_token = v_token AND v_lease_end > v_now AND v_position MOD 2 = v_odd THEN
+    IF v_state = {{state.processing}} AND v_row_token = v_token AND v_lease_end > v_now AND v_position MOD 2 = v_odd THEN
         CASE
-            WHEN p_action = 1 THEN SET v_outcome = 1;
+            WHEN p_action = {{action.complete}} THEN SET v_outcome = {{outcome.completed}};
             -- A dead letter could be redriven after its successor (DB4).
-            WHEN v_replaced THEN SET v_outcome = 5;
-            WHEN p_action = 3 THEN SET v_outcome = 3, v_dead_reason = 1;
-            WHEN v_cancel THEN SET v_outcome = 5;
-            WHEN v_expire_time <= v_now THEN SET v_outcome = 3, v_dead_reason = 4;
-            WHEN v_max_attempts > 0 AND v_attempt >= v_max_attempts THEN SET v_outcome = 3, v_dead_reason = 2;
-            ELSE SET v_outcome = 2;
+            WHEN v_replaced THEN SET v_outcome = {{outcome.cancelled}};
+            WHEN p_action = {{action.dead_letter}} THEN SET v_outcome = {{outcome.dead}}, v_dead_reason = {{reason.rejected}};
+            WHEN v_cancel THEN SET v_outcome = {{outcome.cancelled}};
+            WHEN v_expire_time <= v_now THEN SET v_outcome = {{outcome.dead}}, v_dead_reason = {{reason.expired}};
+            WHEN v_max_attempts > 0 AND v_attempt >= v_max_attempts THEN SET v_outcome = {{outcome.dead}},
+                v_dead_reason = {{reason.attempts_exhausted}};
+            ELSE SET v_outcome = {{outcome.retried}};
         END CASE;
-        IF v_outcome = 2 AND p_delay_ms IS NOT NULL THEN
+        IF v_outcome = {{outcome.retried}} AND p_delay_ms IS NOT NULL THEN
             SET v_delay_us = LEAST(GREATEST(p_delay_ms, 0), 315360000000) * 1000;
-        ELSEIF v_outcome = 2 THEN
+        ELSEIF v_outcome = {{outcome.retried}} THEN
             -- A retry without an explicit delay uses the queue's retry policy.
             SET v_delay_us = (
                 SELECT CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
@@ -609,10 +613,12 @@ BEGIN
         INSERT INTO marked (queue_id, id, key_id) VALUES (v_queue_id, v_position DIV 2, v_key_id);
         DO LAST_INSERT_ID(v_last_insert_id);
         UPDATE message AS m
-            SET m.state = 3, m.lease_end = '9999-12-31 23:59:59.999999', m.outcome = v_outcome, m.mark_action = p_action,
+            SET m.state = {{state.settling}}, m.lease_end = '9999-12-31 23:59:59.999999', m.outcome = v_outcome,
+                m.mark_action = p_action,
                 m.mark_dead_reason = v_dead_reason, m.settle_time = v_now, m.mark_delay_us = v_delay_us,
                 m.mark_error = p_error, m.mark_reason_code = p_reason_code, m.mark_result = p_result
-            WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = 1 AND m.token = v_token AND m.lease_end > v_now;
+            WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = {{state.processing}}
+                AND m.token = v_token AND m.lease_end > v_now;
         IF ROW_COUNT() = 1 THEN
             SET o_outcome = v_outcome, o_dead_reason = v_dead_reason, o_settle_time = v_now, o_delay_us = v_delay_us;
         END IF;
@@ -635,7 +641,7 @@ CREATE PROCEDURE queuebox_complete(
 BEGIN
     DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
     DECLARE v_time DATETIME(6);
-    CALL queuebox_mark(p_queue, 1, p_message_id, p_claim_token, NULL, NULL, NULL, p_result, TRUE,
+    CALL queuebox_mark(p_queue, {{action.complete}}, p_message_id, p_claim_token, NULL, NULL, NULL, p_result, TRUE,
         v_outcome, v_dead_reason, v_time, v_delay_us);
 END
 -- +goose StatementEnd
@@ -653,7 +659,7 @@ CREATE PROCEDURE queuebox_retry(
 BEGIN
     DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
     DECLARE v_time DATETIME(6);
-    CALL queuebox_mark(p_queue, 2, p_message_id, p_claim_token, p_delay_ms, NULL, p_error, NULL, TRUE,
+    CALL queuebox_mark(p_queue, {{action.retry}}, p_message_id, p_claim_token, p_delay_ms, NULL, p_error, NULL, TRUE,
         v_outcome, v_dead_reason, v_time, v_delay_us);
 END
 -- +goose StatementEnd
@@ -671,7 +677,7 @@ CREATE PROCEDURE queuebox_dead_letter(
 BEGIN
     DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
     DECLARE v_time DATETIME(6);
-    CALL queuebox_mark(p_queue, 3, p_message_id, p_claim_token, NULL, p_reason_code, p_error, NULL, TRUE,
+    CALL queuebox_mark(p_queue, {{action.dead_letter}}, p_message_id, p_claim_token, NULL, p_reason_code, p_error, NULL, TRUE,
         v_outcome, v_dead_reason, v_time, v_delay_us);
 END
 -- +goose StatementEnd
@@ -705,13 +711,19 @@ CREATE PROCEDURE queuebox_settle(
     IN p_result LONGBLOB)
     MODIFIES SQL DATA SQL SECURITY DEFINER
 BEGIN
-    DECLARE v_action INT DEFAULT CASE p_action WHEN 'complete' THEN 1 WHEN 'retry' THEN 2 WHEN 'dead_letter' THEN 3 END;
+    DECLARE v_action INT DEFAULT CASE p_action WHEN 'complete' THEN {{action.complete}}
+        WHEN 'retry' THEN {{action.retry}} WHEN 'dead_letter' THEN {{action.dead_letter}} END;
     DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
     DECLARE v_time DATETIME(6);
-    CALL queuebox_mark(p_queue, v_action, p_message_id, p_claim_token, p_delay_ms, IF(v_action = 3, p_reason_code, NULL),
-        IF(v_action = 1, NULL, p_error), IF(v_action = 1, p_result, NULL), FALSE, v_outcome, v_dead_reason, v_time, v_delay_us);
-    SELECT CASE v_outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
-        CASE v_dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
+    CALL queuebox_mark(p_queue, v_action, p_message_id, p_claim_token, p_delay_ms, IF(v_action = {{action.dead_letter}},
+        p_reason_code, NULL),
+        IF(v_action = {{action.complete}}, NULL, p_error), IF(v_action = {{action.complete}}, p_result, NULL), FALSE,
+            v_outcome, v_dead_reason, v_time, v_delay_us);
+    SELECT CASE v_outcome WHEN {{outcome.completed}} THEN 'COMPLETED' WHEN {{outcome.retried}} THEN 'RETRIED'
+        WHEN {{outcome.dead}} THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
+        CASE v_dead_reason WHEN {{reason.rejected}} THEN 'REJECTED'
+            WHEN {{reason.attempts_exhausted}} THEN 'ATTEMPTS_EXHAUSTED' WHEN {{reason.expired}} THEN 'EXPIRED'
+            ELSE '' END AS dead_reason,
         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', v_time) DIV 1000 AS settle_time,
         (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', v_time) + v_delay_us) DIV 1000 AS available_time
     FROM (SELECT 1 AS one) AS one WHERE v_outcome IS NOT NULL;
@@ -735,27 +747,32 @@ BEGIN
     DECLARE v_token BINARY(16);
     SELECT MAX(g.queue_id) INTO v_queue_id FROM queue_guard AS g FORCE INDEX (PRIMARY) WHERE g.name = p_queue LOCK IN SHARE MODE;
     CALL queuebox_decode_claim(p_message_id, p_claim_token, v_decoded_queue, v_position, v_token);
-    SELECT CASE f.outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' WHEN 4 THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,
-        CASE f.dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
+    SELECT CASE f.outcome WHEN {{outcome.completed}} THEN 'COMPLETED' WHEN {{outcome.retried}} THEN 'RETRIED'
+        WHEN {{outcome.dead}} THEN 'DEAD' WHEN {{outcome.released}} THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,
+        CASE f.dead_reason WHEN {{reason.rejected}} THEN 'REJECTED'
+            WHEN {{reason.attempts_exhausted}} THEN 'ATTEMPTS_EXHAUSTED' WHEN {{reason.expired}} THEN 'EXPIRED'
+            ELSE '' END AS dead_reason,
         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', f.settle_time) DIV 1000 AS settle_time,
         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', f.available_time) DIV 1000 AS available_time
     FROM (
         SELECT m.outcome, m.mark_dead_reason AS dead_reason, m.settle_time,
             m.settle_time + INTERVAL m.mark_delay_us MICROSECOND AS available_time
         FROM message AS m
-        WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = 3 AND m.token = v_token
+        WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = {{state.settling}} AND m.token = v_token
         UNION ALL
         SELECT s.outcome, s.dead_reason, s.settle_time, s.available_time
         FROM settlement AS s
-        WHERE s.id = v_position DIV 2 AND s.token = v_token AND s.queue_id = v_queue_id AND s.action <> 5
+        WHERE s.id = v_position DIV 2 AND s.token = v_token AND s.queue_id = v_queue_id AND s.action <> {{action.revoke}}
         UNION ALL
-        SELECT 1, 0, c.finish_time, NULL
+        SELECT {{outcome.completed}}, {{reason.none}}, c.finish_time, NULL
         FROM completed AS c
         WHERE c.id = v_position DIV 2 AND c.queue_id = v_queue_id AND c.token = v_token
         UNION ALL
-        SELECT CASE d.state WHEN 5 THEN 5 ELSE 3 END, d.dead_reason, d.finish_time, NULL
+        SELECT CASE d.state WHEN {{state.cancelled}} THEN {{outcome.cancelled}}
+            ELSE {{outcome.dead}} END, d.dead_reason, d.finish_time, NULL
         FROM dead AS d
-        WHERE d.id = v_position DIV 2 AND d.queue_id = v_queue_id AND d.token = v_token AND d.action NOT IN (0, 5)
+        WHERE d.id = v_position DIV 2 AND d.queue_id = v_queue_id AND d.token = v_token
+            AND d.action NOT IN ({{action.none}}, {{action.revoke}})
     ) AS f
     WHERE v_decoded_queue = v_queue_id
     LIMIT 1;
@@ -1072,20 +1089,22 @@ BEGIN
     DECLARE candidates CURSOR FOR
         SELECT c.id FROM (
             (SELECT m.id, m.neg_priority, m.ready_time FROM message AS m FORCE INDEX (message_ready)
-                WHERE m.queue_id = v_queue_id AND m.stage = 0
-                  AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= v_now AND m.group_key IS NULL)) AND m.cancel_requested = 0
+                WHERE m.queue_id = v_queue_id AND m.stage = {{stage.ready}}
+                  AND (m.state = {{state.pending}} OR (m.state = {{state.processing}} AND m.lease_end <= v_now
+                      AND m.group_key IS NULL)) AND m.cancel_requested = 0
                   AND (m.max_attempts = 0 OR m.attempt < m.max_attempts) AND (m.expire_time IS NULL OR m.expire_time > v_now)
                 ORDER BY m.neg_priority, m.ready_time, m.id LIMIT 200)
             UNION ALL
             (SELECT m.id, m.neg_priority, m.ready_time FROM message AS m FORCE INDEX (message_delayed)
-                WHERE m.queue_id = v_queue_id AND m.stage = 1 AND m.ready_time <= v_now
-                  AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= v_now AND m.group_key IS NULL)) AND m.cancel_requested = 0
+                WHERE m.queue_id = v_queue_id AND m.stage = {{stage.delayed}} AND m.ready_time <= v_now
+                  AND (m.state = {{state.pending}} OR (m.state = {{state.processing}} AND m.lease_end <= v_now
+                      AND m.group_key IS NULL)) AND m.cancel_requested = 0
                   AND (m.max_attempts = 0 OR m.attempt < m.max_attempts) AND (m.expire_time IS NULL OR m.expire_time > v_now)
                 ORDER BY m.ready_time, m.id LIMIT 200)
             UNION ALL
             (SELECT m.id, m.neg_priority, m.ready_time FROM message AS m FORCE INDEX (message_ready)
-                WHERE m.queue_id = v_queue_id AND m.stage = 1 AND m.neg_priority < v_lowest AND m.ready_time <= v_now
-                  AND m.state = 0 AND m.cancel_requested = 0
+                WHERE m.queue_id = v_queue_id AND m.stage = {{stage.delayed}} AND m.neg_priority < v_lowest AND m.ready_time <= v_now
+                  AND m.state = {{state.pending}} AND m.cancel_requested = 0
                   AND (m.max_attempts = 0 OR m.attempt < m.max_attempts) AND (m.expire_time IS NULL OR m.expire_time > v_now)
                 ORDER BY m.neg_priority, m.ready_time, m.id LIMIT 200)
         ) AS c ORDER BY c.neg_priority, c.ready_time, c.id;
@@ -1104,7 +1123,7 @@ BEGIN
         -- If 200 messages are due, others with a higher priority may be due as well (C9).
         SELECT IF(COUNT(*) = 200, MAX(e.neg_priority), NULL) INTO v_lowest FROM (
             SELECT m.neg_priority FROM message AS m FORCE INDEX (message_delayed)
-                WHERE m.queue_id = v_queue_id AND m.stage = 1 AND m.ready_time <= v_now
+                WHERE m.queue_id = v_queue_id AND m.stage = {{stage.delayed}} AND m.ready_time <= v_now
                 ORDER BY m.ready_time, m.id LIMIT 200) AS e;
         OPEN candidates;
         REPEAT
@@ -1112,8 +1131,9 @@ BEGIN
             FETCH candidates INTO v_candidate;
             SELECT m.id, 2 * m.id + (m.key_id IS NOT NULL OR m.group_key IS NOT NULL OR m.flow IS NOT NULL),
                     TIMESTAMPDIFF(MICROSECOND, '1970-01-01', m.create_time),
-                    (m.stage = 0 OR (m.stage = 1 AND m.ready_time <= v_now))
-                    AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= v_now AND m.group_key IS NULL)) AND m.cancel_requested = 0
+                    (m.stage = {{stage.ready}} OR (m.stage = {{stage.delayed}} AND m.ready_time <= v_now))
+                    AND (m.state = {{state.pending}} OR (m.state = {{state.processing}} AND m.lease_end <= v_now
+                        AND m.group_key IS NULL)) AND m.cancel_requested = 0
                     AND (m.max_attempts = 0 OR m.attempt < m.max_attempts) AND (m.expire_time IS NULL OR m.expire_time > v_now)
                 INTO v_id, v_position, v_created, v_taken
                 FROM message AS m FORCE INDEX (PRIMARY) WHERE m.id = v_candidate FOR UPDATE SKIP LOCKED;
@@ -1128,9 +1148,10 @@ BEGIN
                 '$', JSON_ARRAY(m.attempt, IF(TIMESTAMPDIFF(MICROSECOND, m.claim_time, m.lease_end) >= v_max_attempt_us, 4, 1),
                     TIMESTAMPDIFF(MICROSECOND, '1970-01-01', m.claim_time), TIMESTAMPDIFF(MICROSECOND, '1970-01-01', m.lease_end),
                     m.worker_id, ''))
-            WHERE m.id = v_id AND m.state = 1;
+            WHERE m.id = v_id AND m.state = {{state.processing}};
         UPDATE message AS m
-            SET m.stage = 0, m.state = 1, m.token = v_token, m.claim_time = v_now, m.lease_us = p_lease_ms * 1000,
+            SET m.stage = {{stage.ready}}, m.state = {{state.processing}}, m.token = v_token, m.claim_time = v_now,
+                m.lease_us = p_lease_ms * 1000,
                 m.lease_end = v_now + INTERVAL p_lease_ms * 1000 MICROSECOND, m.worker_id = COALESCE(p_worker_id, ''),
                 m.max_attempts = CASE WHEN m.limit_base IS NULL THEN m.max_attempts WHEN v_max_attempts = 0 THEN 0
                     ELSE LEAST(GREATEST(m.limit_base + v_max_attempts, m.attempt + 1), 2147483647) END,

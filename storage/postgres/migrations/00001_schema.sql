@@ -136,10 +136,11 @@ CREATE TABLE queuebox.message (
     -- A claim or renewal changes it only if the lease is the last, outlasts expire_time, or is that
     -- of a member, which only the sweep can requeue (G3).
     sweep_time        timestamptz GENERATED ALWAYS AS (CASE
-        WHEN state = 0 AND cancel_requested THEN create_time
-        WHEN state = 1 AND (cancel_requested OR expire_time < lease_end OR (max_attempts > 0 AND attempt >= max_attempts)
+        WHEN state = {{state.pending}} AND cancel_requested THEN create_time
+        WHEN state = {{state.processing}} AND (cancel_requested OR expire_time < lease_end OR (max_attempts > 0
+            AND attempt >= max_attempts)
             OR group_key IS NOT NULL) THEN lease_end
-        WHEN state < 2 THEN expire_time END) STORED,
+        WHEN state < {{state.completed}} THEN expire_time END) STORED,
     key_id            bigint,
     token             uuid,
     lease_ms          integer,
@@ -152,12 +153,13 @@ CREATE TABLE queuebox.message (
     payload_bytes     integer NOT NULL,
     wire_bytes        integer NOT NULL,
     stage             smallint NOT NULL,
-    state             smallint NOT NULL DEFAULT 0,
+    state             smallint NOT NULL DEFAULT {{state.pending}},
     cancel_requested  boolean NOT NULL DEFAULT false,
     -- The request comes from a newer version (DB4), so the worker is not asked to stop.
     replaced          boolean NOT NULL DEFAULT false,
     -- NULL unless the message is an admitted member. An index on state would end all HOT updates.
-    unclaimed         boolean GENERATED ALWAYS AS (CASE WHEN group_key IS NOT NULL AND stage = 0 THEN state = 0 END) STORED,
+    unclaimed         boolean GENERATED ALWAYS AS (CASE WHEN group_key IS NOT NULL
+        AND stage = {{stage.ready}} THEN state = {{state.pending}} END) STORED,
     -- The settlement mark: the outcome recorded by a client transaction (E12).
     outcome           smallint,
     mark_action       smallint,
@@ -203,21 +205,22 @@ CREATE TABLE queuebox.message (
     toast.autovacuum_vacuum_cost_delay = 0
 );
 -- Ready messages in claim order.
-CREATE INDEX message_ready ON queuebox.message (queue_id, priority DESC, ready_time, position) WHERE stage = 0;
+CREATE INDEX message_ready ON queuebox.message (queue_id, priority DESC, ready_time, position) WHERE stage = {{stage.ready}};
 -- Delayed messages have a separate index so that claims do not scan them.
-CREATE INDEX message_delayed ON queuebox.message (queue_id, ready_time, position) WHERE stage = 1;
+CREATE INDEX message_delayed ON queuebox.message (queue_id, ready_time, position) WHERE stage = {{stage.delayed}};
 -- Delayed messages in claim order, for when more are due than one claim can take. Only this index
 -- has the expression, so the planner cannot mistake one of the two for the other.
 CREATE INDEX message_due ON queuebox.message (queue_id, priority DESC, (ready_time AT TIME ZONE 'UTC'), position)
-    WHERE stage = 1;
+    WHERE stage = {{stage.delayed}};
 -- The head of each ordering key. The key's lock ensures that there is only one (O1).
-CREATE INDEX message_head ON queuebox.message (key_id, position) WHERE stage <> 2 AND key_id IS NOT NULL;
+CREATE INDEX message_head ON queuebox.message (key_id, position) WHERE stage <> {{stage.parked}} AND key_id IS NOT NULL;
 -- The parked messages of each key in delivery order.
-CREATE INDEX message_parked ON queuebox.message (key_id, position) WHERE stage = 2 AND key_id IS NOT NULL;
+CREATE INDEX message_parked ON queuebox.message (key_id, position) WHERE stage = {{stage.parked}} AND key_id IS NOT NULL;
 -- The members of each group, by core.Place.
 CREATE INDEX message_admitted ON queuebox.message (queue_id, group_key, unclaimed, position) WHERE unclaimed IS NOT NULL;
-CREATE INDEX message_waiting ON queuebox.message (queue_id, group_key, priority DESC, ready_time, position) WHERE stage = 3;
-CREATE INDEX message_deferred ON queuebox.message (queue_id, group_key, ready_time, position) WHERE stage = 4;
+CREATE INDEX message_waiting ON queuebox.message (queue_id, group_key, priority DESC, ready_time,
+    position) WHERE stage = {{stage.waiting}};
+CREATE INDEX message_deferred ON queuebox.message (queue_id, group_key, ready_time, position) WHERE stage = {{stage.deferred}};
 CREATE INDEX message_callback ON queuebox.message (queue_id, after_batch, position) WHERE after_batch IS NOT NULL;
 CREATE INDEX message_sweep ON queuebox.message (queue_id, sweep_time, position) WHERE sweep_time IS NOT NULL;
 
@@ -303,7 +306,7 @@ CREATE TABLE queuebox.dead (
 CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time);
 -- The dead letters that a newer version of their key supersedes (DB5).
 CREATE INDEX dead_replaceable ON queuebox.dead (queue_id, ordering_key, position)
-    WHERE state = 4 AND strpos(flow, '"replace_pending":') > 0;
+    WHERE state = {{state.dead}} AND strpos(flow, '"replace_pending":') > 0;
 
 -- Payloads that are too large to copy each time their message is claimed or changes tables. A row
 -- is inserted and deleted with its message, and never updated. See queries/payload.sql.
@@ -726,19 +729,21 @@ BEGIN
     FROM (
         SELECT m.outcome, m.mark_dead_reason, m.settle_time, m.settle_time + m.mark_delay_us * interval '1 microsecond'
         FROM queuebox.message m
-        WHERE m.queue_id = c.claim_queue AND m.position = c.claim_position AND m.state = 3 AND m.token = c.claim_uuid
+        WHERE m.queue_id = c.claim_queue AND m.position = c.claim_position AND m.state = {{state.settling}} AND m.token = c.claim_uuid
         UNION ALL
         SELECT s.outcome, s.dead_reason, s.settle_time, s.available_time
         FROM queuebox.settlement s
-        WHERE s.queue_id = c.claim_queue AND s.position = c.claim_position AND s.token = c.claim_uuid AND s.action <> 5
+        WHERE s.queue_id = c.claim_queue AND s.position = c.claim_position AND s.token = c.claim_uuid AND s.action <> {{action.revoke}}
         UNION ALL
-        SELECT 1, 0, k.finish_time, NULL
+        SELECT {{outcome.completed}}, {{reason.none}}, k.finish_time, NULL
         FROM queuebox.completed k
         WHERE k.queue_id = c.claim_queue AND k.position = c.claim_position AND k.token = c.claim_uuid
         UNION ALL
-        SELECT CASE d.state WHEN 5 THEN 5 ELSE 3 END, d.dead_reason, d.finish_time, NULL
+        SELECT CASE d.state WHEN {{state.cancelled}} THEN {{outcome.cancelled}}
+            ELSE {{outcome.dead}} END, d.dead_reason, d.finish_time, NULL
         FROM queuebox.dead d
-        WHERE d.queue_id = c.claim_queue AND d.position = c.claim_position AND d.token = c.claim_uuid AND d.action NOT IN (0, 5)
+        WHERE d.queue_id = c.claim_queue AND d.position = c.claim_position AND d.token = c.claim_uuid
+            AND d.action NOT IN ({{action.none}}, {{action.revoke}})
     ) f (outcome, reason, settled, available)
     LIMIT 1;
 END
@@ -753,8 +758,6 @@ REVOKE EXECUTE ON FUNCTION queuebox.outcome FROM PUBLIC;
 -- claim fail, and the infinite lease end is a second safeguard. The mark stores every value that
 -- "finish" needs. The update is HOT unless the message has a sweep_time.
 --
--- Actions: 1 complete, 2 retry, 3 dead-letter. Outcomes: 1 completed, 2 retried, 3 dead,
--- 5 cancelled. Dead reasons: 1 rejected, 2 attempts exhausted, 4 expired.
 -- Indexes: message_pkey, queue_pkey.
 -- +goose StatementBegin
 CREATE FUNCTION queuebox.settle(queue text, action text, message_id text, claim_token text,
@@ -772,7 +775,7 @@ DECLARE
     c record := queuebox.decode_claim(queue, message_id, claim_token);
     held record;
     decided integer;
-    reason integer := 0;
+    reason integer := {{reason.none}};
     wait_us bigint;
     raw bytea := convert_to(error, 'UTF8');
     cut integer := 2000;
@@ -782,23 +785,24 @@ BEGIN
     END IF;
     SELECT m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.replaced INTO held
     FROM queuebox.message m
-    WHERE m.queue_id = c.claim_queue AND m.position = c.claim_position AND m.state = 1 AND m.token = c.claim_uuid
+    WHERE m.queue_id = c.claim_queue AND m.position = c.claim_position AND m.state = {{state.processing}} AND m.token = c.claim_uuid
     FOR UPDATE;
     settle_time := clock_timestamp();
     IF (FOUND AND held.lease_end > settle_time) IS NOT TRUE THEN
         RETURN;
     END IF;
     CASE
-        WHEN verb = 1 THEN decided := 1;
-        WHEN held.replaced THEN decided := 5; -- a dead letter could be redriven after its successor (DB4)
-        WHEN verb = 3 THEN decided := 3; reason := 1;
-        WHEN held.cancel_requested THEN decided := 5;
-        WHEN held.expire_time <= settle_time THEN decided := 3; reason := 4;
-        WHEN held.max_attempts > 0 AND held.attempt >= held.max_attempts THEN decided := 3; reason := 2;
-        WHEN delay_ms IS NOT NULL THEN decided := 2; wait_us := least(greatest(delay_ms, 0), 315360000000) * 1000;
+        WHEN verb = {{action.complete}} THEN decided := {{outcome.completed}};
+        WHEN held.replaced THEN decided := {{outcome.cancelled}}; -- a dead letter could be redriven after its successor (DB4)
+        WHEN verb = {{action.dead_letter}} THEN decided := {{outcome.dead}}; reason := {{reason.rejected}};
+        WHEN held.cancel_requested THEN decided := {{outcome.cancelled}};
+        WHEN held.expire_time <= settle_time THEN decided := {{outcome.dead}}; reason := {{reason.expired}};
+        WHEN held.max_attempts > 0 AND held.attempt >= held.max_attempts THEN decided := {{outcome.dead}};
+            reason := {{reason.attempts_exhausted}};
+        WHEN delay_ms IS NOT NULL THEN decided := {{outcome.retried}}; wait_us := least(greatest(delay_ms, 0), 315360000000) * 1000;
         ELSE
             -- The queue's retry policy, as in retry_delay.
-            SELECT 2, CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
+            SELECT {{outcome.retried}}, CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
                 ELSE round((1 - q.retry_jitter * random()) * least(q.retry_max_us,
                     q.retry_min_us * exp(least(600, greatest(-600, (held.attempt - 1) * ln(q.retry_multiplier)))))) END
             INTO STRICT decided, wait_us FROM queuebox.queue q WHERE q.queue_id = c.claim_queue;
@@ -811,7 +815,7 @@ BEGIN
         error := convert_from(substr(raw, 1, cut), 'UTF8');
     END IF;
     UPDATE queuebox.message m
-    SET state = 3, lease_end = 'infinity', outcome = decided, mark_action = verb, mark_dead_reason = reason,
+    SET state = {{state.settling}}, lease_end = 'infinity', outcome = decided, mark_action = verb, mark_dead_reason = reason,
         settle_time = settle_time, mark_delay_us = wait_us, mark_error = nullif(error, ''),
         mark_reason_code = nullif(reason_code, ''), mark_result = result
     WHERE m.queue_id = c.claim_queue AND m.position = c.claim_position;

@@ -117,7 +117,7 @@ CREATE TABLE message (
     stage            INTEGER NOT NULL,
     neg_priority     INTEGER NOT NULL,
     ready_time       INTEGER NOT NULL,
-    state            INTEGER NOT NULL DEFAULT 0,
+    state            INTEGER NOT NULL DEFAULT {{state.pending}},
     token            BLOB,
     lease_end        INTEGER,
     lease_us         INTEGER,
@@ -139,7 +139,8 @@ CREATE TABLE message (
     -- The columns of message_group. They are NULL unless the message is a member or a waiting callback.
     wait_name        TEXT    GENERATED ALWAYS AS (coalesce(after_batch, group_key)) VIRTUAL,
     wait_rank        INTEGER GENERATED ALWAYS AS (CASE
-        WHEN group_key IS NULL THEN NULL WHEN waits_for = 1 THEN neg_priority WHEN waits_for = 0 THEN state <> 0 ELSE 0 END) VIRTUAL,
+        WHEN group_key IS NULL THEN NULL WHEN waits_for = {{waits.slot}} THEN neg_priority
+            WHEN waits_for = {{waits.nothing}} THEN state <> {{state.pending}} ELSE 0 END) VIRTUAL,
     wait_time        INTEGER GENERATED ALWAYS AS (CASE WHEN waits_for IN (1, 2) THEN ready_time END) VIRTUAL,
     create_time      INTEGER NOT NULL,
     expire_time      INTEGER,
@@ -147,10 +148,11 @@ CREATE TABLE message (
     -- A claim or renewal changes it only for a member of a group, or if the lease is the last or
     -- outlasts expire_time.
     sweep_time       INTEGER GENERATED ALWAYS AS (CASE
-        WHEN state = 0 AND cancel_requested = 1 THEN create_time
-        WHEN state = 1 AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0 AND attempt >= max_attempts)
+        WHEN state = {{state.pending}} AND cancel_requested = 1 THEN create_time
+        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0
+            AND attempt >= max_attempts)
             OR group_key IS NOT NULL) THEN lease_end
-        WHEN state < 2 THEN expire_time END) VIRTUAL,
+        WHEN state < {{state.completed}} THEN expire_time END) VIRTUAL,
     wire_bytes       INTEGER NOT NULL,
     -- The settlement mark: the outcome recorded by a client transaction (E12).
     outcome          INTEGER,
@@ -185,10 +187,11 @@ CREATE TABLE message (
 -- A queue's messages by stage, with the ready set in claim order. SQLite appends the id (the rowid)
 -- to every index entry. The lease columns are indexed only through sweep_time.
 CREATE INDEX message_ready ON message (queue_id, stage, neg_priority, ready_time);
-CREATE INDEX message_delayed ON message (queue_id, ready_time) WHERE stage = 1;
+CREATE INDEX message_delayed ON message (queue_id, ready_time) WHERE stage = {{stage.delayed}};
 CREATE INDEX message_key ON message (key_id) WHERE key_id IS NOT NULL;
 -- Enforces at most one head per ordering key (O1).
-CREATE UNIQUE INDEX message_head ON message (key_id) WHERE key_id IS NOT NULL AND (stage < 2 OR waits_for < 3);
+CREATE UNIQUE INDEX message_head ON message (key_id) WHERE key_id IS NOT NULL
+    AND (stage < {{stage.parked}} OR waits_for < {{waits.key}});
 -- The members of each group and the waiting callbacks of each batch. See group.sql in sqlengine.
 CREATE INDEX message_group ON message (queue_id, waits_for, wait_name, wait_rank, wait_time) WHERE wait_name IS NOT NULL;
 CREATE INDEX message_sweep ON message (queue_id, sweep_time) WHERE sweep_time IS NOT NULL;
@@ -268,7 +271,7 @@ CREATE TABLE dead (
 CREATE INDEX dead_finish ON dead (queue_id, state, finish_time);
 CREATE INDEX dead_queue ON dead (queue_id);
 -- The dead letters that a newer version of their ordering key replaces (DB1).
-CREATE INDEX dead_key ON dead (queue_id, ordering_key) WHERE state = 4 AND instr(flow, '"replace_pending":') > 0;
+CREATE INDEX dead_key ON dead (queue_id, ordering_key) WHERE state = {{state.dead}} AND instr(flow, '"replace_pending":') > 0;
 
 -- History of all settlements except completions (S5).
 CREATE TABLE settlement (
@@ -531,7 +534,8 @@ CREATE INDEX marked_queue ON marked (queue_id, seq);
 
 -- Lists a message in the marked table when a client transaction writes its settlement mark.
 -- +goose StatementBegin
-CREATE TRIGGER message_marked AFTER UPDATE OF outcome ON message WHEN new.state = 3 AND old.state = 1
+CREATE TRIGGER message_marked AFTER UPDATE OF outcome ON message WHEN new.state = {{state.settling}}
+    AND old.state = {{state.processing}}
 BEGIN
     INSERT INTO marked (queue_id, id, key_id) VALUES (new.queue_id, new.id, new.key_id);
 END;
@@ -552,8 +556,6 @@ SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL WHERE 0;
 -- Characters 13 to 25 of a message id hold the position in base32. The token is decoded to
 -- hexadecimal. The checksums are not verified.
 --
--- Actions: 1 complete, 2 retry, 3 dead-letter. Outcomes: 1 completed, 2 retried, 3 dead,
--- 5 cancelled. Dead reasons: 1 rejected, 2 attempts exhausted, 4 expired.
 -- Indexes: queue_name, primary keys.
 -- +goose StatementBegin
 CREATE TRIGGER queuebox_mark_insert INSTEAD OF INSERT ON queuebox_mark
@@ -575,17 +577,17 @@ BEGIN
             THEN iif(new.raises, RAISE(ABORT, 'queuebox: claim_token_malformed: pass the value exactly as the server returned it'), RAISE(IGNORE))
     END;
     UPDATE message
-    SET state = 3, lease_end = 9223372036854775807, mark_action = new.action, settle_time = {{now}},
+    SET state = {{state.settling}}, lease_end = 9223372036854775807, mark_action = new.action, settle_time = {{now}},
         mark_reason_code = CAST(new.reason_code AS TEXT), mark_result = CAST(new.result AS BLOB),
         (outcome, mark_dead_reason, mark_delay_us) = (
             WITH RECURSIVE decided (outcome) AS (
                 SELECT CASE
                     -- A dead letter could be redriven after its successor (DB4).
-                    WHEN new.action = 3 AND message.replaced THEN 5
-                    WHEN new.action <> 2 THEN new.action
-                    WHEN message.cancel_requested THEN 5
-                    WHEN message.expire_time <= {{now}} OR message.max_attempts BETWEEN 1 AND message.attempt THEN 3
-                    ELSE 2 END
+                    WHEN new.action = {{action.dead_letter}} AND message.replaced THEN {{outcome.cancelled}}
+                    WHEN new.action <> {{action.retry}} THEN new.action
+                    WHEN message.cancel_requested THEN {{outcome.cancelled}}
+                    WHEN message.expire_time <= {{now}} OR message.max_attempts BETWEEN 1 AND message.attempt THEN {{outcome.dead}}
+                    ELSE {{outcome.retried}} END
             ),
             -- The queue's retry policy: min * multiplier ^ (attempt - 1), capped at max.
             backoff (n, us, multiplier, max_us, jitter) AS (
@@ -594,8 +596,10 @@ BEGIN
                 SELECT n + 1, us * multiplier, multiplier, max_us, jitter FROM backoff WHERE n < min(message.attempt, 1000) AND us < max_us
             )
             SELECT d.outcome,
-                CASE WHEN d.outcome <> 3 THEN 0 WHEN new.action = 3 THEN 1 WHEN message.expire_time <= {{now}} THEN 4 ELSE 2 END,
-                CASE WHEN d.outcome = 2 THEN 1000 * min(315360000000, max(0, CAST(coalesce(new.delay_ms, (
+                CASE WHEN d.outcome <> {{outcome.dead}} THEN {{reason.none}}
+                    WHEN new.action = {{action.dead_letter}} THEN {{reason.rejected}}
+                    WHEN message.expire_time <= {{now}} THEN {{reason.expired}} ELSE {{reason.attempts_exhausted}} END,
+                CASE WHEN d.outcome = {{outcome.retried}} THEN 1000 * min(315360000000, max(0, CAST(coalesce(new.delay_ms, (
                     SELECT min(us, max_us) / 1000.0 * (1 - jitter * (random() & 9007199254740991) / 9007199254740992.0)
                     FROM backoff ORDER BY n DESC LIMIT 1)) AS INTEGER))) END
             FROM decided AS d),
@@ -615,7 +619,7 @@ BEGIN
             SELECT v >> 1 FROM position WHERE n = 25)
         AND (key_id IS NULL AND group_key IS NULL AND flow IS NULL) = instr('0123456789abcdefghjkmnpqrstvwxyz', substr(new.message_id, 25, 1)) & 1
         AND queue_id = (SELECT q.queue_id FROM queue AS q WHERE q.name = new.queue)
-        AND state = 1
+        AND state = {{state.processing}}
         AND hex(token) = (
             WITH RECURSIVE digits (n, v) AS (
                 SELECT 0, ''
@@ -637,7 +641,7 @@ CREATE VIEW queuebox_complete (queue, message_id, claim_token, result) AS SELECT
 CREATE TRIGGER queuebox_complete_insert INSTEAD OF INSERT ON queuebox_complete
 BEGIN
     INSERT INTO queuebox_mark (raises, action, queue, message_id, claim_token, result)
-    VALUES (1, 1, new.queue, new.message_id, new.claim_token, new.result);
+    VALUES (1, {{action.complete}}, new.queue, new.message_id, new.claim_token, new.result);
 END;
 -- +goose StatementEnd
 
@@ -647,7 +651,7 @@ CREATE VIEW queuebox_retry (queue, message_id, claim_token, delay_ms, error) AS 
 CREATE TRIGGER queuebox_retry_insert INSTEAD OF INSERT ON queuebox_retry
 BEGIN
     INSERT INTO queuebox_mark (raises, action, queue, message_id, claim_token, delay_ms, error)
-    VALUES (1, 2, new.queue, new.message_id, new.claim_token, new.delay_ms, new.error);
+    VALUES (1, {{action.retry}}, new.queue, new.message_id, new.claim_token, new.delay_ms, new.error);
 END;
 -- +goose StatementEnd
 
@@ -657,7 +661,7 @@ CREATE VIEW queuebox_dead_letter (queue, message_id, claim_token, reason_code, e
 CREATE TRIGGER queuebox_dead_letter_insert INSTEAD OF INSERT ON queuebox_dead_letter
 BEGIN
     INSERT INTO queuebox_mark (raises, action, queue, message_id, claim_token, reason_code, error)
-    VALUES (1, 3, new.queue, new.message_id, new.claim_token, new.reason_code, new.error);
+    VALUES (1, {{action.dead_letter}}, new.queue, new.message_id, new.claim_token, new.reason_code, new.error);
 END;
 -- +goose StatementEnd
 
@@ -675,22 +679,26 @@ SELECT (SELECT q.name FROM queue AS q WHERE q.queue_id = f.queue_id), f.id,
             | (instr('0123456789ABCDEF', substr(hex(f.token), 2 + n * 5 / 4, 1)) - 1)) >> (3 - n % 4))), 1)
         FROM letters WHERE n < 25
     ) SELECT v FROM letters WHERE n = 25),
-    CASE f.outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' WHEN 4 THEN 'RELEASED' ELSE 'CANCELLED' END,
-    CASE f.dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END,
+    CASE f.outcome WHEN {{outcome.completed}} THEN 'COMPLETED' WHEN {{outcome.retried}} THEN 'RETRIED'
+        WHEN {{outcome.dead}} THEN 'DEAD' WHEN {{outcome.released}} THEN 'RELEASED' ELSE 'CANCELLED' END,
+    CASE f.dead_reason WHEN {{reason.rejected}} THEN 'REJECTED'
+        WHEN {{reason.attempts_exhausted}} THEN 'ATTEMPTS_EXHAUSTED' WHEN {{reason.expired}} THEN 'EXPIRED' ELSE '' END,
     f.settle_time / 1000, f.available_time / 1000
 FROM (
     -- The casts give a column the same affinity in every branch. Without that, SQLite reads whole
     -- tables instead of moving the query's conditions into the branches.
     SELECT queue_id, id, token, outcome, mark_dead_reason AS dead_reason, settle_time,
         CAST(settle_time + mark_delay_us AS INTEGER) AS available_time
-    FROM message WHERE state = 3
+    FROM message WHERE state = {{state.settling}}
     UNION ALL
-    SELECT queue_id, id, token, outcome, dead_reason, settle_time, available_time FROM settlement WHERE action <> 5
+    SELECT queue_id, id, token, outcome, dead_reason, settle_time, available_time FROM settlement WHERE action <> {{action.revoke}}
     UNION ALL
-    SELECT queue_id, id, token, CAST(1 AS INTEGER), CAST(0 AS INTEGER), finish_time, CAST(NULL AS INTEGER) FROM completed
+    SELECT queue_id, id, token, CAST({{outcome.completed}} AS INTEGER), CAST({{reason.none}} AS INTEGER), finish_time,
+        CAST(NULL AS INTEGER) FROM completed
     UNION ALL
-    SELECT queue_id, id, token, CAST(iif(state = 5, 5, 3) AS INTEGER), dead_reason, finish_time, CAST(NULL AS INTEGER)
-    FROM dead WHERE action NOT IN (0, 5)
+    SELECT queue_id, id, token, CAST(iif(state = {{state.cancelled}}, {{outcome.cancelled}},
+        {{outcome.dead}}) AS INTEGER), dead_reason, finish_time, CAST(NULL AS INTEGER)
+    FROM dead WHERE action NOT IN ({{action.none}}, {{action.revoke}})
 ) AS f;
 
 -- Small values that replicas share, such as stored schedules and lists of workers. Every write sets
