@@ -173,7 +173,7 @@ linters:
         linters:
           - unused
       # A shared statement must outlive the context of any one caller.
-      - path: ^server/internal/broker/batch/lane\.go$
+      - path: ^server/internal/broker/coalesce/lane\.go$
         linters:
           - contextcheck
       # The cancel function is kept in a map.

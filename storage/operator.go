@@ -97,9 +97,9 @@ type CancelParams struct {
 	Messages []Message
 }
 
-// BatchResult is the result of one Redrive, Purge, Reschedule or CancelMessages call. Its lists are
+// BulkResult is the result of one Redrive, Purge, Reschedule or CancelMessages call. Its lists are
 // in ascending order of position.
-type BatchResult struct {
+type BulkResult struct {
 	// Changed lists the messages that were redriven, deleted, rescheduled or cancelled.
 	Changed []Ref
 	// StopRequested lists the running messages whose workers CancelMessages asked to stop.

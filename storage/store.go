@@ -240,18 +240,18 @@ type Operator interface {
 	// idempotency key, attempt count, last error and settlement history. An expire time in the past
 	// is cleared. Redrive MUST skip a message that a newer version has replaced, and a callback
 	// of a cancelled batch.
-	Redrive(ctx context.Context, p RedriveParams) (BatchResult, error)
+	Redrive(ctx context.Context, p RedriveParams) (BulkResult, error)
 
 	// Purge permanently deletes messages of one state, with their idempotency keys and history. It
 	// MUST NOT delete a processing message, even if its lease has expired.
-	Purge(ctx context.Context, p PurgeParams) (BatchResult, error)
+	Purge(ctx context.Context, p PurgeParams) (BulkResult, error)
 
 	// Reschedule sets the ready time of pending messages. It MUST NOT change anything else, or
 	// change a claimed message.
-	Reschedule(ctx context.Context, p RescheduleParams) (BatchResult, error)
+	Reschedule(ctx context.Context, p RescheduleParams) (BulkResult, error)
 
 	// CancelMessages has the effect of Cancel on each pending or processing message.
-	CancelMessages(ctx context.Context, p CancelParams) (BatchResult, error)
+	CancelMessages(ctx context.Context, p CancelParams) (BulkResult, error)
 }
 
 // Maintenance holds the periodic jobs. Every method is safe to run on all replicas at once and uses

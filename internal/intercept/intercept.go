@@ -226,20 +226,20 @@ func (s *store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 	return forward(ctx, s, storeop.Revoke, func() (storage.RevokeResult, error) { return s.next.Revoke(ctx, p) })
 }
 
-func (s *store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
-	return forward(ctx, s, storeop.Redrive, func() (storage.BatchResult, error) { return s.next.Redrive(ctx, p) })
+func (s *store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BulkResult, error) {
+	return forward(ctx, s, storeop.Redrive, func() (storage.BulkResult, error) { return s.next.Redrive(ctx, p) })
 }
 
-func (s *store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BatchResult, error) {
-	return forward(ctx, s, storeop.Purge, func() (storage.BatchResult, error) { return s.next.Purge(ctx, p) })
+func (s *store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BulkResult, error) {
+	return forward(ctx, s, storeop.Purge, func() (storage.BulkResult, error) { return s.next.Purge(ctx, p) })
 }
 
-func (s *store) Reschedule(ctx context.Context, p storage.RescheduleParams) (storage.BatchResult, error) {
-	return forward(ctx, s, storeop.Reschedule, func() (storage.BatchResult, error) { return s.next.Reschedule(ctx, p) })
+func (s *store) Reschedule(ctx context.Context, p storage.RescheduleParams) (storage.BulkResult, error) {
+	return forward(ctx, s, storeop.Reschedule, func() (storage.BulkResult, error) { return s.next.Reschedule(ctx, p) })
 }
 
-func (s *store) CancelMessages(ctx context.Context, p storage.CancelParams) (storage.BatchResult, error) {
-	return forward(ctx, s, storeop.CancelMessages, func() (storage.BatchResult, error) { return s.next.CancelMessages(ctx, p) })
+func (s *store) CancelMessages(ctx context.Context, p storage.CancelParams) (storage.BulkResult, error) {
+	return forward(ctx, s, storeop.CancelMessages, func() (storage.BulkResult, error) { return s.next.CancelMessages(ctx, p) })
 }
 
 func (s *store) GetBatch(ctx context.Context, ref storage.BatchRef) (storage.Batch, error) {

@@ -102,13 +102,13 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (res storage
 }
 
 // Redrive implements storage.Operator.
-func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
+func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BulkResult, error) {
 	// A version that was replaced while it ran must not follow the newer one (DB4).
 	seen := slices.DeleteFunc(core.InState(p.Messages, storage.StateDead), func(m storage.Message) bool {
 		return m.Flow.ReplacedBy != storage.Ref{}
 	})
 	var skipped []storage.Ref
-	res, err := s.changeBatch(ctx, "redrive", p.QueueID, seen, func(t *tx, q *queue, batch []*message) (err error) {
+	res, err := s.changeInBulk(ctx, "redrive", p.QueueID, seen, func(t *tx, q *queue, batch []*message) (err error) {
 		if skipped, err = t.cancelledCallbacks(batch); err != nil {
 			return err
 		}
@@ -173,9 +173,9 @@ func (m *message) redrive(q *queue, attempts int32, ready, now time.Time) {
 const maxPurgedSettlements = 10 * maintenanceBatch
 
 // Purge implements storage.Operator.
-func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BatchResult, error) {
+func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BulkResult, error) {
 	seen, _ := core.Purgeable(p.Messages)
-	return s.changeBatch(ctx, "purge", p.QueueID, seen, func(t *tx, q *queue, batch []*message) error {
+	return s.changeInBulk(ctx, "purge", p.QueueID, seen, func(t *tx, q *queue, batch []*message) error {
 		var ranges []bson.D
 		for _, m := range batch {
 			m.removed = true
@@ -195,9 +195,9 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 }
 
 // Reschedule implements storage.Operator.
-func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (storage.BatchResult, error) {
+func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (storage.BulkResult, error) {
 	seen := core.InState(p.Messages, storage.StatePending)
-	res, err := s.changeBatch(ctx, "reschedule", p.QueueID, seen, func(t *tx, _ *queue, batch []*message) error {
+	res, err := s.changeInBulk(ctx, "reschedule", p.QueueID, seen, func(t *tx, _ *queue, batch []*message) error {
 		for _, m := range batch {
 			m.reschedule(p.ReadyTime.UTC(), t.now)
 		}
@@ -208,10 +208,10 @@ func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (sto
 }
 
 // CancelMessages implements storage.Operator.
-func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (storage.BatchResult, error) {
+func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (storage.BulkResult, error) {
 	var running []storage.Ref
 	seen := core.InState(p.Messages, storage.StatePending, storage.StateProcessing)
-	res, err := s.changeBatch(ctx, "cancel messages", p.QueueID, seen, func(t *tx, q *queue, batch []*message) error {
+	res, err := s.changeInBulk(ctx, "cancel messages", p.QueueID, seen, func(t *tx, q *queue, batch []*message) error {
 		running = nil
 		for _, m := range batch {
 			m.requestCancel()
@@ -234,16 +234,16 @@ func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (sto
 	return res, nil
 }
 
-// changeBatch reloads messages and passes them to change, all in one transaction. It omits those
+// changeInBulk reloads messages and passes them to change, all in one transaction. It omits those
 // that are no longer as they were seen or that another transaction has locked.
-func (s *Store) changeBatch(
+func (s *Store) changeInBulk(
 	ctx context.Context, op string, queueID int64, seen []storage.Message, change func(*tx, *queue, []*message) error,
-) (res storage.BatchResult, err error) {
+) (res storage.BulkResult, err error) {
 	var last *tx
 	seen = slices.DeleteFunc(seen, func(m storage.Message) bool { return m.Ref.QueueID != queueID })
 	err = s.write(ctx, op, queueID, func(t *tx, q *queue) error {
 		last = t
-		res = storage.BatchResult{Now: t.now}
+		res = storage.BulkResult{Now: t.now}
 		if err := t.load(q.Queue, core.Refs(seen), false); err != nil {
 			return err
 		}
@@ -266,10 +266,10 @@ func (s *Store) changeBatch(
 	})
 	if errors.Is(err, storage.ErrQueueNotFound) {
 		now, err := s.Now(ctx)
-		return storage.BatchResult{Now: now}, err
+		return storage.BulkResult{Now: now}, err
 	}
 	if err != nil {
-		return storage.BatchResult{}, err
+		return storage.BulkResult{}, err
 	}
 	res.Ready = len(last.ready) > 0
 	if keys := last.delayed; len(keys) > 0 {

@@ -77,7 +77,7 @@ func TestRedriveChecksTheMessageUnderItsLock(t *testing.T) {
 	seen, err := d.store.GetMessage(t.Context(), c.Message.Ref, false)
 	require.NoError(t, err)
 	p := storage.RedriveParams{QueueID: q.ID, Messages: []storage.Message{seen}}
-	done := background(func() (storage.BatchResult, error) {
+	done := background(func() (storage.BulkResult, error) {
 		for { // a slow test can outlast the lock timeout
 			if res, err := d.store.Redrive(t.Context(), p); !errors.Is(err, storage.ErrLocked) {
 				return res, err

@@ -64,15 +64,15 @@ type cancelMessagesRow struct {
 
 // CancelMessages implements storage.Operator. It waits for the standby even if it writes nothing,
 // because it also reports cancellation requests that an earlier transaction wrote.
-func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (storage.BatchResult, error) {
+func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (storage.BulkResult, error) {
 	var row cancelMessagesRow
 	seen := core.InState(p.Messages, storage.StatePending, storage.StateProcessing)
 	cancel := s.sql.CancelMessages.one(newSeenLiveArgs(p.QueueID, seen), &row)
 	ready, err := s.changeLive(ctx, "cancel messages", seen, cancel, s.sql.AwaitStandby.exec(none{}))
 	if err != nil {
-		return storage.BatchResult{}, err
+		return storage.BulkResult{}, err
 	}
-	return storage.BatchResult{
+	return storage.BulkResult{
 		Changed:       refsAt(seen, row.Changed),
 		StopRequested: refsAt(seen, row.StopRequested),
 		Ready:         ready,

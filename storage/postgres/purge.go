@@ -9,7 +9,7 @@ import (
 )
 
 // Purge implements storage.Operator.
-func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BatchResult, error) {
+func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BulkResult, error) {
 	var (
 		deleted changedRow
 		ready   bool
@@ -26,9 +26,9 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 		ready, err = s.changeLive(ctx, "purge", seen, s.sql.PurgePending.one(newSeenLiveArgs(p.QueueID, seen), &deleted))
 	}
 	if err != nil {
-		return storage.BatchResult{}, err
+		return storage.BulkResult{}, err
 	}
-	return storage.BatchResult{Changed: refsAt(seen, deleted.Changed), Ready: ready, Now: deleted.Now}, nil
+	return storage.BulkResult{Changed: refsAt(seen, deleted.Changed), Ready: ready, Now: deleted.Now}, nil
 }
 
 type purgeDeadArgs struct {

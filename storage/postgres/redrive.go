@@ -18,13 +18,13 @@ type redriveArgs struct {
 }
 
 // Redrive implements storage.Operator.
-func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
+func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BulkResult, error) {
 	var moved changedRow
 	seen := core.InState(p.Messages, storage.StateDead)
 	refs := keyedRefs(seen)
 	rows, err := s.readDead(ctx, p.QueueID, refs)
 	if err != nil {
-		return storage.BatchResult{}, err
+		return storage.BulkResult{}, err
 	}
 	keys := deadKeys(p.QueueID, rows)
 	t := &transaction{}
@@ -40,7 +40,7 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 		})
 	}
 	if err != nil {
-		return storage.BatchResult{}, err
+		return storage.BulkResult{}, err
 	}
 	changed := refsAt(seen, moved.Changed)
 	if t.headLocked {
@@ -49,7 +49,7 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 			return t.headLocked, err
 		})
 	}
-	return storage.BatchResult{Changed: changed, Ready: len(changed) > 0, Now: moved.Now}, nil
+	return storage.BulkResult{Changed: changed, Ready: len(changed) > 0, Now: moved.Now}, nil
 }
 
 // withoutCancelledCallbacks removes from seen the callbacks of the batches that an earlier run found

@@ -49,7 +49,7 @@ type keyMutant struct {
 func TestKeyMutants_Torture(t *testing.T) {
 	mutants := []keyMutant{{
 		name:   "redriven member still counts as dead",
-		path:   "core/fan_in.go",
+		path:   "core/batches.go",
 		from:   "member.outcome.Dead--",
 		to:     "if !MUTATED { member.outcome.Dead-- }",
 		report: "counts do not add up",

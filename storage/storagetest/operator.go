@@ -63,7 +63,7 @@ func Seen(ctx context.Context, s storage.Inspector, f storage.ListMessagesParams
 // batch has at most f.Limit messages, if that is set. Each is listed just before its turn, because
 // changing a batch can change the next message of a key.
 func inBatches(
-	ctx context.Context, s storage.Inspector, f storage.ListMessagesParams, act func([]storage.Message) (storage.BatchResult, error),
+	ctx context.Context, s storage.Inspector, f storage.ListMessagesParams, act func([]storage.Message) (storage.BulkResult, error),
 ) (sum Tally, _ error) {
 	all, err := Seen(ctx, s, f)
 	if err != nil {
@@ -99,14 +99,14 @@ func inBatches(
 // RedriveMatching redrives the dead messages that match f, at most f.Limit per call if that is set.
 func RedriveMatching(ctx context.Context, s storage.Store, f storage.ListMessagesParams) (Tally, error) {
 	f.States = []storage.State{storage.StateDead}
-	return inBatches(ctx, s, f, func(batch []storage.Message) (storage.BatchResult, error) {
+	return inBatches(ctx, s, f, func(batch []storage.Message) (storage.BulkResult, error) {
 		return s.Redrive(ctx, storage.RedriveParams{QueueID: f.QueueID, Messages: batch})
 	})
 }
 
 // PurgeMatching purges the messages that match f, at most f.Limit per call if that is set.
 func PurgeMatching(ctx context.Context, s storage.Store, f storage.ListMessagesParams) (Tally, error) {
-	return inBatches(ctx, s, f, func(batch []storage.Message) (storage.BatchResult, error) {
+	return inBatches(ctx, s, f, func(batch []storage.Message) (storage.BulkResult, error) {
 		return s.Purge(ctx, storage.PurgeParams{QueueID: f.QueueID, Messages: batch})
 	})
 }
@@ -120,7 +120,7 @@ func (e *env) seen(t require.TestingT, f storage.ListMessagesParams) []storage.M
 }
 
 // cancelMessages calls CancelMessages on the test queue.
-func (e *env) cancelMessages(t *testing.T, seen []storage.Message) storage.BatchResult {
+func (e *env) cancelMessages(t *testing.T, seen []storage.Message) storage.BulkResult {
 	t.Helper()
 	res, err := e.store.CancelMessages(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Messages: seen})
 	require.NoError(t, err)

@@ -62,7 +62,7 @@ var mutants = []struct {
 		{queryDir + "claim.sql", "m.lease_end <= statement_timestamp()", "false"},
 	}},
 	{"a batch counts dead members as completed", WrongCount, serverKill, []edit{
-		{"storage/internal/core/fan_in.go", "member.outcome.Dead++", "member.outcome.Completed++"},
+		{"storage/internal/core/batches.go", "member.outcome.Dead++", "member.outcome.Completed++"},
 	}},
 	{"a version leaves older dead letters", StaleVersion, serverKill, []edit{
 		{queryDir + "replace.sql", `AND d.state = {{state.dead}} AND {{is_debounced "d"}}`, "AND false"},

@@ -303,7 +303,7 @@ func table() []suite {
 			name:  "smoke-race",
 			about: "The concurrent packages, with the race detector",
 			group: groupSmoke,
-			command: `scripts/test sqlite -race ./server/internal/broker/{batch,dispatch,lease} ./storage/internal/core \
+			command: `scripts/test sqlite -race ./server/internal/broker/{coalesce,dispatch,lease} ./storage/internal/core \
 				github.com/queuebox/queuebox/client/go $FLAGS`,
 		},
 		{

@@ -157,10 +157,10 @@ func TestF4RedriveTakesCallbacksLast(t *testing.T) {
 	}
 }
 
-func (s lockingStore) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
+func (s lockingStore) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BulkResult, error) {
 	p.Messages = slices.DeleteFunc(slices.Clone(p.Messages), func(m storage.Message) bool { return m.Ref == s.locked })
 	if len(p.Messages) == 0 {
-		return storage.BatchResult{}, nil
+		return storage.BulkResult{}, nil
 	}
 	return s.Store.Redrive(ctx, p)
 }

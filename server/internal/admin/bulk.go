@@ -38,7 +38,7 @@ func (a *Admin) Redrive(ctx context.Context, c access.Caller, req RedriveRequest
 	v.NonNegative("max_attempts", int64(req.MaxAttempts))
 	v.Delay("spread_ms", req.Spread)
 	r := &run{Admin: a, caller: c, req: req.BulkRequest}
-	r.op = r.redriveOperation(ctx, func(ctx context.Context, ms []storage.Message) (storage.BatchResult, error) {
+	r.op = r.redriveOperation(ctx, func(ctx context.Context, ms []storage.Message) (storage.BulkResult, error) {
 		return r.redriveWithinLimits(ctx, &req, ms)
 	})
 	deferred := map[batchInPass]bool{}
@@ -50,7 +50,7 @@ func (a *Admin) Redrive(ctx context.Context, c access.Caller, req RedriveRequest
 	return r.serve(ctx)
 }
 
-func (r *run) redriveOperation(ctx context.Context, change func(context.Context, []storage.Message) (storage.BatchResult, error)) operation {
+func (r *run) redriveOperation(ctx context.Context, change func(context.Context, []storage.Message) (storage.BulkResult, error)) operation {
 	return operation{
 		name:     "redrive",
 		eligible: []storage.State{storage.StateDead},
@@ -73,7 +73,7 @@ func (r *run) skipRedrive(ctx context.Context, m *storage.Message) SkipReason {
 }
 
 // redriveWithinLimits redrives as many of ms as the queue and the principal have room for.
-func (r *run) redriveWithinLimits(ctx context.Context, req *RedriveRequest, ms []storage.Message) (res storage.BatchResult, err error) {
+func (r *run) redriveWithinLimits(ctx context.Context, req *RedriveRequest, ms []storage.Message) (res storage.BulkResult, err error) {
 	var held catalog.Reservation
 	defer r.catalog.ReleaseCounts(&held, func(int64) int64 { return int64(len(res.Changed)) })
 	n, err := r.reserve(ctx, &held, len(ms))
@@ -124,7 +124,7 @@ func (r *run) reserve(ctx context.Context, held *catalog.Reservation, n int) (in
 // c's operation has begun, and may use q. If More is set, repeat the call.
 func (a *Admin) RedriveAll(ctx context.Context, c access.Caller, q *storage.Queue) (BulkResult, error) {
 	r := &run{Admin: a, caller: c, req: BulkRequest{Queue: q.Name}, queue: *q, deadline: BulkDeadline(ctx, a.now())}
-	r.op = r.redriveOperation(ctx, func(ctx context.Context, ms []storage.Message) (storage.BatchResult, error) {
+	r.op = r.redriveOperation(ctx, func(ctx context.Context, ms []storage.Message) (storage.BulkResult, error) {
 		return a.db.Redrive(ctx, storage.RedriveParams{QueueID: q.ID, Messages: ms})
 	})
 	r.filter = storage.ListMessagesParams{QueueID: q.ID, States: r.op.eligible}
@@ -184,7 +184,7 @@ func (a *Admin) eraseErrors(ctx context.Context, queueID int64, queue string) {
 
 // purge deletes messages of one state: the first of which it can delete any. Pending messages go
 // first, because deleting a dead letter would release those that it blocks.
-func (r *run) purge(ctx context.Context, ms []storage.Message) (res storage.BatchResult, err error) {
+func (r *run) purge(ctx context.Context, ms []storage.Message) (res storage.BulkResult, err error) {
 	for len(ms) > 0 && len(res.Changed) == 0 && err == nil {
 		state := ms[0].State
 		if slices.ContainsFunc(ms, func(m storage.Message) bool { return m.State == storage.StatePending }) {
@@ -220,7 +220,7 @@ func (r *run) cancelOperation() operation {
 		name:     "cancel",
 		unblocks: true,
 		eligible: []storage.State{storage.StatePending, storage.StateProcessing},
-		change: func(ctx context.Context, ms []storage.Message) (storage.BatchResult, error) {
+		change: func(ctx context.Context, ms []storage.Message) (storage.BulkResult, error) {
 			batch, err := r.db.CancelMessages(ctx, storage.CancelParams{QueueID: r.queue.ID, Messages: ms})
 			r.broker.Cancelled(&r.queue, storage.StateCancelled, batch.Changed...)
 			r.broker.Cancelled(&r.queue, storage.StateProcessing, batch.StopRequested...)
@@ -278,7 +278,7 @@ func (a *Admin) Reschedule(ctx context.Context, c access.Caller, req RescheduleR
 		skip: func(m *storage.Message, now time.Time) SkipReason {
 			return req.skip(m, req.readyTime(&r.state), now)
 		},
-		change: func(ctx context.Context, ms []storage.Message) (storage.BatchResult, error) {
+		change: func(ctx context.Context, ms []storage.Message) (storage.BulkResult, error) {
 			return a.db.Reschedule(ctx, storage.RescheduleParams{QueueID: r.queue.ID, Messages: ms, ReadyTime: req.readyTime(&r.state)})
 		},
 		changed: func(m *storage.Message, now time.Time) bool {

@@ -415,11 +415,11 @@ type lockingStore struct {
 	locked storage.Ref
 }
 
-func (s lockingStore) Purge(ctx context.Context, p storage.PurgeParams) (storage.BatchResult, error) {
+func (s lockingStore) Purge(ctx context.Context, p storage.PurgeParams) (storage.BulkResult, error) {
 	state := p.Messages[0].State
 	p.Messages = slices.DeleteFunc(slices.Clone(p.Messages), func(m storage.Message) bool { return m.Ref == s.locked || m.State != state })
 	if len(p.Messages) == 0 {
-		return storage.BatchResult{}, nil
+		return storage.BulkResult{}, nil
 	}
 	return s.Store.Purge(ctx, p)
 }

@@ -41,7 +41,7 @@ func (a *Admin) Replay(ctx context.Context, c access.Caller, req BulkRequest) (r
 
 // enqueueCopies copies as many of ms as fit in memory and in the queue. The idempotency keys of the
 // copies make it safe to repeat.
-func (r *run) enqueueCopies(ctx context.Context, ms []storage.Message) (res storage.BatchResult, _ error) {
+func (r *run) enqueueCopies(ctx context.Context, ms []storage.Message) (res storage.BulkResult, _ error) {
 	n := 0
 	for size := int64(0); n < len(ms) && size < replayBatchBytes; n++ {
 		size += ms[n].PayloadBytes

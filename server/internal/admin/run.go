@@ -62,7 +62,7 @@ type operation struct {
 	// skip, if set, returns the reason to leave a matching message alone, or zero.
 	skip func(m *storage.Message, now time.Time) SkipReason
 	// change changes some or all of at most [storage.MaxChange] messages, in one transaction.
-	change func(ctx context.Context, ms []storage.Message) (storage.BatchResult, error)
+	change func(ctx context.Context, ms []storage.Message) (storage.BulkResult, error)
 	// changed reports whether m, which is nil if it no longer exists, shows the effect of change. It
 	// is nil if change is safe to repeat.
 	changed func(m *storage.Message, now time.Time) bool

@@ -18,7 +18,7 @@ import (
 
 	"github.com/queuebox/queuebox/server/internal/access"
 	"github.com/queuebox/queuebox/server/internal/api"
-	"github.com/queuebox/queuebox/server/internal/broker/batch"
+	"github.com/queuebox/queuebox/server/internal/broker/coalesce"
 	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
 	"github.com/queuebox/queuebox/server/internal/broker/lease"
 	"github.com/queuebox/queuebox/server/internal/broker/maintenance"
@@ -62,7 +62,7 @@ type Broker struct {
 	recorder *telemetry.Recorder
 	tracer   *telemetry.Tracer
 
-	batcher  *batch.Batcher
+	batcher  *coalesce.Batcher
 	dispatch *dispatch.Dispatcher
 	leases   *lease.Table
 	finishes waitTable
@@ -136,8 +136,8 @@ func (b *Broker) newDispatcher() *dispatch.Dispatcher {
 	})
 }
 
-func (b *Broker) newBatcher() *batch.Batcher {
-	return batch.New(b.db.Life(), batch.Config{
+func (b *Broker) newBatcher() *coalesce.Batcher {
+	return coalesce.New(b.db.Life(), coalesce.Config{
 		Store:            b.db,
 		Disabled:         !b.cfg.Batching,
 		StatementTimeout: store.StatementTimeout,
@@ -179,7 +179,7 @@ func (b *Broker) addMetrics() {
 	m.Add(b.Jobs.Collectors()...)
 	m.Observe("queuebox_waiting_claims", "Claims waiting on this replica.", nil, b.dispatch.Waiters)
 	m.Observe("queuebox_watched_claims", "Claims that streams watch for revocation or cancellation.", nil, b.leases.Watched)
-	for _, lane := range batch.LaneNames() {
+	for _, lane := range coalesce.LaneNames() {
 		m.Observe("queuebox_batch_waiting", "Messages waiting for the next batch.", prometheus.Labels{"lane": lane}, func() (n int) {
 			b.batcher.Waiting(func(name string, items int) {
 				if name == lane {

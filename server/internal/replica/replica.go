@@ -16,7 +16,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/admin"
 	"github.com/queuebox/queuebox/server/internal/api"
 	"github.com/queuebox/queuebox/server/internal/broker"
-	"github.com/queuebox/queuebox/server/internal/broker/batch"
+	"github.com/queuebox/queuebox/server/internal/broker/coalesce"
 	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
 	"github.com/queuebox/queuebox/server/internal/catalog"
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
@@ -78,7 +78,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 	r := &Replica{
 		log:     o.Logger,
 		DB:      db,
-		Metrics: telemetry.NewMetrics(o.QueueLabels, batch.LaneNames(), dispatch.Causes()),
+		Metrics: telemetry.NewMetrics(o.QueueLabels, coalesce.LaneNames(), dispatch.Causes()),
 		History: history.New(history.Config{Store: db, Now: now, DatabaseTime: db.Clock.Read, Logger: o.Logger}),
 		Faults:  fault.NewTable(db, o.Replica, now),
 	}

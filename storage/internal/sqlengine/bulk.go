@@ -33,7 +33,7 @@ type bulk struct {
 	deadKeys map[int64]core.Key
 	// change changes the messages that are locked and still as they were seen. It sets the lists
 	// of out, whose Now is the time after locking.
-	change func(c *session, locked []lockedMessage, keys lockedKeys, out *storage.BatchResult) error
+	change func(c *session, locked []lockedMessage, keys lockedKeys, out *storage.BulkResult) error
 }
 
 // lockedMessage is a message as it was seen, which is locked and unchanged. If it is finished, its
@@ -84,17 +84,17 @@ func (s *Store) deadKeys(
 // locks that it had already acquired.
 func keyRetry() retry.Policy { return retry.Policy{Delay: 20 * time.Millisecond, MaxRetries: 4} }
 
-// changeBatch locks the batch's keys and messages and calls b.change, in one transaction. It then
+// changeInBulk locks the batch's keys and messages and calls b.change, in one transaction. It then
 // calls promote to update each key's head, the only message of the key that can be claimed.
 //
-// If another transaction has locked an ordering key, changeBatch retries a few times and then
+// If another transaction has locked an ordering key, changeInBulk retries a few times and then
 // proceeds without that key's messages. If a row lock prevented promote from replacing a head, the
 // unpromoted result lists the ordering keys that the caller should pass to promote again.
-func (s *Store) changeBatch(ctx context.Context, b *bulk) (out storage.BatchResult, unpromoted []int64, err error) {
+func (s *Store) changeInBulk(ctx context.Context, b *bulk) (out storage.BulkResult, unpromoted []int64, err error) {
 	var ready []int64
 	for n := range keyRetry().Attempts(ctx) {
 		ready, err = s.change(ctx, b.op, TxBulk, func(c *session) (txAction, error) {
-			out = storage.BatchResult{}
+			out = storage.BulkResult{}
 			unpromoted = nil
 			keys, free, err := c.lockBatchKeys(ctx, b)
 			if err != nil {
@@ -126,7 +126,7 @@ func (s *Store) changeBatch(ctx context.Context, b *bulk) (out storage.BatchResu
 		}
 	}
 	if err != nil {
-		return storage.BatchResult{}, nil, err
+		return storage.BulkResult{}, nil, err
 	}
 	out.Ready = len(ready) > 0
 	return out, unpromoted, nil

@@ -65,10 +65,10 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 }
 
 // CancelMessages implements storage.Operator.
-func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (storage.BatchResult, error) {
+func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (storage.BulkResult, error) {
 	seen := core.InState(p.Messages, storage.StatePending, storage.StateProcessing)
 	b := &bulk{op: "cancel messages", queueID: p.QueueID, seen: seen, lockRows: qBulkLockLive}
-	b.change = func(c *session, locked []lockedMessage, keys lockedKeys, out *storage.BatchResult) error {
+	b.change = func(c *session, locked []lockedMessage, keys lockedKeys, out *storage.BulkResult) error {
 		refs := core.Refs(seenMessages(locked))
 		ended, err := c.terminate(ctx, refs, true, keys)
 		if err != nil {
@@ -87,7 +87,7 @@ func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (sto
 		_, err = c.exec(ctx, qCancelRequests, c.ids(core.Map(core.Positions(out.StopRequested), core.IDOf)))
 		return err
 	}
-	out, _, err := s.changeBatch(ctx, b)
+	out, _, err := s.changeInBulk(ctx, b)
 	return out, err
 }
 

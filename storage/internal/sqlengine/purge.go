@@ -19,7 +19,7 @@ const (
 )
 
 // Purge implements storage.Operator.
-func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (out storage.BatchResult, err error) {
+func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (out storage.BulkResult, err error) {
 	seen, state := core.Purgeable(p.Messages)
 	b := &bulk{op: "purge", queueID: p.QueueID, seen: seen}
 	switch state {
@@ -39,11 +39,11 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (out storage.B
 		b.lockRows = qBulkLockLive
 		b.deleteRows = qPurgePendingDelete
 	}
-	b.change = func(c *session, locked []lockedMessage, _ lockedKeys, out *storage.BatchResult) (err error) {
+	b.change = func(c *session, locked []lockedMessage, _ lockedKeys, out *storage.BulkResult) (err error) {
 		out.Changed, err = c.purge(ctx, b, locked)
 		return err
 	}
-	out, _, err = s.changeBatch(ctx, b)
+	out, _, err = s.changeInBulk(ctx, b)
 	return out, err
 }
 

@@ -17,14 +17,14 @@ const (
 )
 
 // Redrive implements storage.Operator.
-func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error) {
+func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.BulkResult, error) {
 	seen := core.InState(p.Messages, storage.StateDead)
 	names, err := s.deadKeys(ctx, p.QueueID, seen, func(string, bool) bool { return true })
 	if err != nil {
-		return storage.BatchResult{}, err
+		return storage.BulkResult{}, err
 	}
 	b := &bulk{op: "redrive", queueID: p.QueueID, seen: seen, lockRows: qBulkLockDead, deadKeys: names}
-	b.change = func(c *session, locked []lockedMessage, keys lockedKeys, out *storage.BatchResult) error {
+	b.change = func(c *session, locked []lockedMessage, keys lockedKeys, out *storage.BulkResult) error {
 		awaited, err := c.readAwaited(ctx, p.QueueID, locked)
 		if err != nil {
 			return err
@@ -44,7 +44,7 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 		out.Changed = core.Refs(seenMessages(locked))
 		return c.redrive(ctx, &p, locked, keys, out.Now)
 	}
-	out, unpromoted, err := s.changeBatch(ctx, b)
+	out, unpromoted, err := s.changeInBulk(ctx, b)
 	out.Ready = len(out.Changed) > 0
 	if err != nil || len(unpromoted) == 0 {
 		return out, err

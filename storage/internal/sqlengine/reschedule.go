@@ -10,9 +10,9 @@ import (
 const qReschedule statement = "reschedule"
 
 // Reschedule implements storage.Operator.
-func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (storage.BatchResult, error) {
+func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (storage.BulkResult, error) {
 	b := &bulk{op: "reschedule", queueID: p.QueueID, seen: core.InState(p.Messages, storage.StatePending), lockRows: qBulkLockLive}
-	b.change = func(c *session, locked []lockedMessage, _ lockedKeys, out *storage.BatchResult) error {
+	b.change = func(c *session, locked []lockedMessage, _ lockedKeys, out *storage.BulkResult) error {
 		ready := out.Now
 		delayed := p.ReadyTime.After(ready)
 		if delayed {
@@ -32,7 +32,7 @@ func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (sto
 		}
 		return c.awaitSlots(ctx, moved...)
 	}
-	out, _, err := s.changeBatch(ctx, b)
+	out, _, err := s.changeInBulk(ctx, b)
 	out.Ready = len(out.Changed) > 0
 	return out, err
 }

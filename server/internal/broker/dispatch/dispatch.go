@@ -65,7 +65,7 @@ type Store interface {
 	QuietQueues(ctx context.Context, ids []int64) ([]storage.QuietQueue, error)
 	Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error)
 	ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error)
-	Redrive(ctx context.Context, p storage.RedriveParams) (storage.BatchResult, error)
+	Redrive(ctx context.Context, p storage.RedriveParams) (storage.BulkResult, error)
 	Notify(ctx context.Context, n storage.Notice) error
 	Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error
 }

@@ -276,8 +276,8 @@ func (noDeadLetters) ListMessages(context.Context, storage.ListMessagesParams) (
 	return storage.ListMessagesResult{}, nil
 }
 
-func (noDeadLetters) Redrive(context.Context, storage.RedriveParams) (storage.BatchResult, error) {
-	return storage.BatchResult{}, nil
+func (noDeadLetters) Redrive(context.Context, storage.RedriveParams) (storage.BulkResult, error) {
+	return storage.BulkResult{}, nil
 }
 
 type noMetrics struct{}

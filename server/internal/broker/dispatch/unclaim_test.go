@@ -62,11 +62,11 @@ func (*refundedDead) ListMessages(context.Context, storage.ListMessagesParams) (
 	return storage.ListMessagesResult{Messages: []storage.Message{{MaxAttempts: 1}}}, nil
 }
 
-func (s *refundedDead) Redrive(context.Context, storage.RedriveParams) (storage.BatchResult, error) {
+func (s *refundedDead) Redrive(context.Context, storage.RedriveParams) (storage.BulkResult, error) {
 	if s.redrives++; s.redrives < 3 {
-		return storage.BatchResult{}, s.err
+		return storage.BulkResult{}, s.err
 	}
-	return storage.BatchResult{Changed: make([]storage.Ref, 1)}, nil
+	return storage.BulkResult{Changed: make([]storage.Ref, 1)}, nil
 }
 
 func TestC20RedriveIsRetriedOnlyAfterATemporaryFailure(t *testing.T) {

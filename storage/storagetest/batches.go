@@ -10,34 +10,34 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// fanInTests covers batches and their callbacks (F1 to F8).
-func fanInTests() []testCase {
+// batchesTests covers batches and their callbacks (F1 to F8).
+func batchesTests() []testCase {
 	return []testCase{
-		{name: "F1_F2_last_member_releases_the_callback", clocks: settable, run: fanInReleases},
-		{name: "F1_F2_every_ending_counts_and_releases", clocks: settable, run: fanInEndings},
-		{name: "F1_finished_batch_releases_at_once", clocks: settable, run: fanInFinished},
-		{name: "F1_members_in_other_queues", clocks: settable, run: fanInQueues},
-		{name: "F1_G4_member_with_every_key_and_callback_in_a_group", clocks: settable, run: fanInKeys},
-		{name: "F1_callback_is_a_member_of_another_batch", clocks: settable, run: fanInNested},
-		{name: "F1_O9_locked_callback_is_released_later", clocks: settable, run: fanInLocked, needs: capRowLocks},
-		{name: "F1_waiting_callback_is_cancelled_or_rescheduled", clocks: settable, run: fanInOperator},
-		{name: "F3_sample_marks_held_batches", clocks: settable, run: fanInSampled},
-		{name: "F1_E8_E11_M2_names", clocks: settable, run: fanInNames},
-		{name: "F1_F2_E12_transactional_settlements", clocks: settable, run: fanInMarks, stage: stageClientTx, needs: capClientTx},
-		{name: "F2_D6_counts_outlast_retention", clocks: settable, run: fanInRetention},
-		{name: "F2_F3_purged_members_hold_the_callback", clocks: settable, run: fanInPurged},
-		{name: "F2_members_of_a_deleted_queue_are_cancelled", clocks: settable, run: fanInDeletedQueue},
-		{name: "F3_dead_members_hold_the_callback", clocks: settable, run: fanInHold},
-		{name: "F4_released_batch_refuses_members", clocks: settable, run: fanInClosed},
-		{name: "F4_redriven_member_reruns_no_callback", clocks: settable, run: fanInOnce},
-		{name: "F4_redriven_callback_waits_again", clocks: settable, run: fanInRedriven},
-		{name: "F5_unknown_batch_is_refused", clocks: settable, run: fanInUnknown},
-		{name: "F4_F5_S10_refused_follow_up_keeps_the_claim", clocks: settable, run: fanInRefusedFollowUp},
-		{name: "F6_S10_follow_ups_keep_the_batch_open", clocks: settable, run: fanInFollowUps},
-		{name: "F7_cancelled_batch_releases_nothing", clocks: settable, run: fanInCancelled},
-		{name: "F7_callback_of_a_cancelled_batch_is_not_redriven", clocks: settable, run: fanInCancelledRedrive},
-		{name: "F8_record_outlasts_its_messages_by_a_week", clocks: settable, run: fanInLifetime},
-		{name: "F8_record_is_deleted_with_its_queue", clocks: settable, run: fanInDeletedHome},
+		{name: "F1_F2_last_member_releases_the_callback", clocks: settable, run: batchesReleases},
+		{name: "F1_F2_every_ending_counts_and_releases", clocks: settable, run: batchesEndings},
+		{name: "F1_finished_batch_releases_at_once", clocks: settable, run: batchesFinished},
+		{name: "F1_members_in_other_queues", clocks: settable, run: batchesQueues},
+		{name: "F1_G4_member_with_every_key_and_callback_in_a_group", clocks: settable, run: batchesKeys},
+		{name: "F1_callback_is_a_member_of_another_batch", clocks: settable, run: batchesNested},
+		{name: "F1_O9_locked_callback_is_released_later", clocks: settable, run: batchesLocked, needs: capRowLocks},
+		{name: "F1_waiting_callback_is_cancelled_or_rescheduled", clocks: settable, run: batchesOperator},
+		{name: "F3_sample_marks_held_batches", clocks: settable, run: batchesSampled},
+		{name: "F1_E8_E11_M2_names", clocks: settable, run: batchesNames},
+		{name: "F1_F2_E12_transactional_settlements", clocks: settable, run: batchesMarks, stage: stageClientTx, needs: capClientTx},
+		{name: "F2_D6_counts_outlast_retention", clocks: settable, run: batchesRetention},
+		{name: "F2_F3_purged_members_hold_the_callback", clocks: settable, run: batchesPurged},
+		{name: "F2_members_of_a_deleted_queue_are_cancelled", clocks: settable, run: batchesDeletedQueue},
+		{name: "F3_dead_members_hold_the_callback", clocks: settable, run: batchesHold},
+		{name: "F4_released_batch_refuses_members", clocks: settable, run: batchesClosed},
+		{name: "F4_redriven_member_reruns_no_callback", clocks: settable, run: batchesOnce},
+		{name: "F4_redriven_callback_waits_again", clocks: settable, run: batchesRedriven},
+		{name: "F5_unknown_batch_is_refused", clocks: settable, run: batchesUnknown},
+		{name: "F4_F5_S10_refused_follow_up_keeps_the_claim", clocks: settable, run: batchesRefusedFollowUp},
+		{name: "F6_S10_follow_ups_keep_the_batch_open", clocks: settable, run: batchesFollowUps},
+		{name: "F7_cancelled_batch_releases_nothing", clocks: settable, run: batchesCancelled},
+		{name: "F7_callback_of_a_cancelled_batch_is_not_redriven", clocks: settable, run: batchesCancelledRedrive},
+		{name: "F8_record_outlasts_its_messages_by_a_week", clocks: settable, run: batchesLifetime},
+		{name: "F8_record_is_deleted_with_its_queue", clocks: settable, run: batchesDeletedHome},
 	}
 }
 
@@ -124,7 +124,7 @@ func (e *env) removeQueue(t *testing.T) {
 	}
 }
 
-func fanInReleases(t *testing.T, e *env) {
+func batchesReleases(t *testing.T, e *env) {
 	member := e.message(e.member("a"))
 	refs := e.enqueue(t, e.message(after("a")), member, member, member, member)
 	e.requireUnchanged(t, func() {
@@ -156,7 +156,7 @@ func fanInReleases(t *testing.T, e *env) {
 	}
 }
 
-func fanInEndings(t *testing.T, e *env) {
+func batchesEndings(t *testing.T, e *env) {
 	// These are the results of endings.
 	outcomes := []storage.BatchOutcome{{Completed: 1}, {Dead: 1}, {Dead: 1}, {Cancelled: 1}, {Dead: 1}, {Dead: 1}, {Cancelled: 1}}
 	for i, end := range endings() {
@@ -178,7 +178,7 @@ func fanInEndings(t *testing.T, e *env) {
 	e.claimCallback(t, refs[2], 0, 1, 2)
 }
 
-func fanInFinished(t *testing.T, e *env) {
+func batchesFinished(t *testing.T, e *env) {
 	e.complete(t, e.claimExactly(t, e.enqueueOne(t, e.member("a")))[0])
 	e.sweepKeys(t, 100)
 	e.complete(t, e.claimExactly(t, e.enqueueOne(t, e.member("a"), idempotent("k", "c")))[0])
@@ -189,7 +189,7 @@ func fanInFinished(t *testing.T, e *env) {
 	e.claimCallback(t, ref, 2, 0, 0)
 }
 
-func fanInQueues(t *testing.T, e *env) {
+func batchesQueues(t *testing.T, e *env) {
 	first := e.withQueue(e.newQueue(t, settings()))
 	second := e.withQueue(e.newQueue(t, settings()))
 	refs := e.enqueue(t, first.message(e.member("a")), second.message(e.member("a")), e.message(after("a"), requireSuccess))
@@ -206,7 +206,7 @@ func fanInQueues(t *testing.T, e *env) {
 	e.claimCallback(t, refs[2], 2, 0, 0)
 }
 
-func fanInKeys(t *testing.T, e *env) {
+func batchesKeys(t *testing.T, e *env) {
 	e.limitGroups(t, 1, 0)
 	member := e.message(e.member("a"), grouped("g"), ordered("k"))
 	refs := e.enqueue(t, e.message(after("a"), grouped("g")), member, member)
@@ -219,14 +219,14 @@ func fanInKeys(t *testing.T, e *env) {
 	require.Equal(t, "g", e.claimCallback(t, refs[0], 2, 0, 0).Message.GroupKey)
 }
 
-func fanInNested(t *testing.T, e *env) {
+func batchesNested(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(e.member("inner")), e.message(after("inner"), e.member("outer")), e.message(after("outer")))
 	e.complete(t, e.claimExactly(t, refs[0])[0])
 	e.complete(t, e.claimCallback(t, refs[1], 1, 0, 0))
 	e.claimCallback(t, refs[2], 1, 0, 0)
 }
 
-func fanInLocked(t *testing.T, e *env) {
+func batchesLocked(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(e.member("a")), e.message(after("a")))
 	c := e.claimOne(t)
 	release := e.in.LockRow(t, refs[1], LockOnly)
@@ -240,7 +240,7 @@ func fanInLocked(t *testing.T, e *env) {
 	e.claimCallback(t, refs[1], 1, 0, 0)
 }
 
-func fanInOperator(t *testing.T, e *env) {
+func batchesOperator(t *testing.T, e *env) {
 	callback := e.message(after("a"))
 	refs := e.enqueue(t, e.message(e.member("a")), callback, callback, callback)
 	c := e.claimOne(t)
@@ -254,7 +254,7 @@ func fanInOperator(t *testing.T, e *env) {
 	e.claimCallback(t, refs[3], 1, 0, 0)
 }
 
-func fanInNames(t *testing.T, e *env) {
+func batchesNames(t *testing.T, e *env) {
 	names := []string{"a", "A", "a ", `"\<é>%_😀`, strings.Repeat("é", 127) + "x"}
 	var pairs [][]storage.Ref
 	for _, name := range names {
@@ -268,7 +268,7 @@ func fanInNames(t *testing.T, e *env) {
 	}
 }
 
-func fanInMarks(t *testing.T, e *env) {
+func batchesMarks(t *testing.T, e *env) {
 	member := e.message(e.member("a"), maxAttempts(1))
 	refs := e.enqueue(t, member, member, member, e.message(after("a")))
 	for i, c := range e.claimExactly(t, refs[:3]...) {
@@ -279,7 +279,7 @@ func fanInMarks(t *testing.T, e *env) {
 	e.claimCallback(t, refs[3], 1, 2, 0)
 }
 
-func fanInRetention(t *testing.T, e *env) {
+func batchesRetention(t *testing.T, e *env) {
 	e.updateQueue(t, func(s *storage.QueueSettings) {
 		s.CompletedRetention = 10 * time.Minute
 		s.DeadRetention = 10 * time.Minute
@@ -300,7 +300,7 @@ func fanInRetention(t *testing.T, e *env) {
 	e.claimCallback(t, callback, 4, 1, 1)
 }
 
-func fanInPurged(t *testing.T, e *env) {
+func batchesPurged(t *testing.T, e *env) {
 	e.enqueueN(t, 10, e.member("a"))
 	callback := e.enqueueOne(t, after("a"), requireSuccess)
 	for _, c := range e.claimN(t, 2) {
@@ -316,7 +316,7 @@ func fanInPurged(t *testing.T, e *env) {
 	e.claimCallback(t, callback, 2, 0, 8)
 }
 
-func fanInDeletedQueue(t *testing.T, e *env) {
+func batchesDeletedQueue(t *testing.T, e *env) {
 	other := e.withQueue(e.newQueue(t, settings()))
 	other.enqueueN(t, 4, e.member("a"))
 	other.enqueueN(t, 2, e.member("a"), grouped("g"), ordered("k"), delay(time.Hour))
@@ -332,7 +332,7 @@ func fanInDeletedQueue(t *testing.T, e *env) {
 	e.requireNoBatch(t, "a")
 }
 
-func fanInHold(t *testing.T, e *env) {
+func batchesHold(t *testing.T, e *env) {
 	member := e.message(e.member("a"))
 	refs := e.enqueue(t, member, member, e.message(after("a"), requireSuccess), e.message(after("a")))
 	e.reject(t, refs[:2]...)
@@ -356,7 +356,7 @@ func fanInHold(t *testing.T, e *env) {
 	e.claimCallback(t, refs[2], 1, 1, 0)
 }
 
-func fanInClosed(t *testing.T, e *env) {
+func batchesClosed(t *testing.T, e *env) {
 	member := e.message(e.member("a"), idempotent("member", "c"))
 	callback := e.message(after("a"), idempotent("callback", "c"))
 	refs := e.enqueue(t, member, callback)
@@ -369,7 +369,7 @@ func fanInClosed(t *testing.T, e *env) {
 	e.claimCallback(t, refs[1], 1, 0, 0)
 }
 
-func fanInOnce(t *testing.T, e *env) {
+func batchesOnce(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(e.member("a")), e.message(after("a")))
 	e.reject(t, refs[0])
 	e.complete(t, e.claimCallback(t, refs[1], 0, 1, 0))
@@ -381,7 +381,7 @@ func fanInOnce(t *testing.T, e *env) {
 	require.Equal(t, &storage.BatchOutcome{Dead: 1}, e.get(t, refs[1]).Flow.Outcome)
 }
 
-func fanInRedriven(t *testing.T, e *env) {
+func batchesRedriven(t *testing.T, e *env) {
 	e.limitGroups(t, 2, 0)
 	callback := e.message(after("a"), grouped("g"))
 	member := e.message(e.member("a"), grouped("g"))
@@ -400,7 +400,7 @@ func fanInRedriven(t *testing.T, e *env) {
 	e.claimCallback(t, refs[0], 5, 0, 0)
 }
 
-func fanInUnknown(t *testing.T, e *env) {
+func batchesUnknown(t *testing.T, e *env) {
 	other := e.withQueue(e.newQueue(t, settings()))
 	e.enqueueOne(t, grouped("a"), other.member("a"))
 	e.requireRefusal(t, storage.EnqueueBatchUnknown, e.message(after("a")))
@@ -417,7 +417,7 @@ func fanInUnknown(t *testing.T, e *env) {
 	other.requireNoBatch(t, "b")
 }
 
-func fanInRefusedFollowUp(t *testing.T, e *env) {
+func batchesRefusedFollowUp(t *testing.T, e *env) {
 	e.enqueue(t, e.message(e.member("closed")), e.message(after("closed"), delay(time.Hour)))
 	e.complete(t, e.claimOne(t))
 	e.enqueueN(t, 3, e.member("a"))
@@ -436,7 +436,7 @@ func fanInRefusedFollowUp(t *testing.T, e *env) {
 	e.claimExactly(t, got[1].FollowUps...)
 }
 
-func fanInFollowUps(t *testing.T, e *env) {
+func batchesFollowUps(t *testing.T, e *env) {
 	other := e.withQueue(e.newQueue(t, settings()))
 	e.enqueueOne(t)
 	refs, _ := e.completeWith(t, e.claimOne(t), e.message(e.member("a")), e.message(after("a")))
@@ -451,7 +451,7 @@ func fanInFollowUps(t *testing.T, e *env) {
 	other.claimCallback(t, last[0], 1, 0, 0)
 }
 
-func fanInCancelled(t *testing.T, e *env) {
+func batchesCancelled(t *testing.T, e *env) {
 	e.limitGroups(t, 1, 0)
 	refs := e.enqueue(t, e.message(e.member("a")), e.message(after("a")))
 	c := e.claimOne(t)
@@ -475,7 +475,7 @@ func fanInCancelled(t *testing.T, e *env) {
 	e.claimExactly(t, pending)
 }
 
-func fanInCancelledRedrive(t *testing.T, e *env) {
+func batchesCancelledRedrive(t *testing.T, e *env) {
 	members := e.enqueue(t, e.message(e.member("a")), e.message(e.member("b")))
 	e.reject(t, members...)
 	callbacks := e.enqueue(t, e.message(after("a")), e.message(after("b")))
@@ -491,7 +491,7 @@ func fanInCancelledRedrive(t *testing.T, e *env) {
 	e.claimSet(t, members[0], callbacks[1])
 }
 
-func fanInLifetime(t *testing.T, e *env) {
+func batchesLifetime(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(e.member("dead member")), e.message(e.member("dead callback")), e.message(e.member("done")),
 		e.message(after("dead callback")), e.message(e.member("unfinished"), delay(100*storage.BatchRetention)))
 	e.reject(t, refs[0])
@@ -519,7 +519,7 @@ func fanInLifetime(t *testing.T, e *env) {
 	require.False(t, e.requireBatch(t, "dead callback", 1, storage.BatchOutcome{}).Released, "the name is free again")
 }
 
-func fanInDeletedHome(t *testing.T, e *env) {
+func batchesDeletedHome(t *testing.T, e *env) {
 	const key = "batch of a deleted queue"
 	home := e.withQueue(e.newQueue(t, settings()))
 	e.enqueue(t, e.message(home.member(key)), home.message(after(key)))
@@ -534,7 +534,7 @@ func fanInDeletedHome(t *testing.T, e *env) {
 	again.requireNoBatch(t, key)
 }
 
-func fanInSampled(t *testing.T, e *env) {
+func batchesSampled(t *testing.T, e *env) {
 	var want []storage.SampledCallback
 	for key, held := range map[string]bool{"failed": true, "cancelled": true, "healthy": false, "accepted": false, "lenient": false} {
 		members := e.enqueueN(t, 2, e.member(key))

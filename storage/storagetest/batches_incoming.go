@@ -11,23 +11,23 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// fanInIncomingTests covers the members and callbacks that client transactions enqueue.
-func fanInIncomingTests() []testCase {
+// batchesIncomingTests covers the members and callbacks that client transactions enqueue.
+func batchesIncomingTests() []testCase {
 	return []testCase{
-		{name: "F5_E12_members_that_await_ingestion", clocks: settable, run: fanInWaitingRows, stage: stageClientTx},
-		{name: "F5_E12_callback_is_ingested_first", clocks: settable, run: fanInCallbackFirst, stage: stageClientTx},
-		{name: "F5_E15_refused_member_is_unfinished", clocks: settable, run: fanInRefusedRow, stage: stageClientTx},
-		{name: "F5_E1_E3_duplicate_and_reused_rows", clocks: settable, run: fanInDuplicateRows, stage: stageClientTx},
-		{name: "F4_F5_E15_batch_refuses_rows", clocks: settable, run: fanInRefusesRows, stage: stageClientTx},
-		{name: "F5_E15_late_row_is_no_member", clocks: settable, run: fanInLateRow, stage: stageClientTx},
-		{name: "F7_E12_member_counts_once_during_ingestion", clocks: settable, run: fanInCountedOnce, stage: stageClientTx},
-		{name: "F2_rows_of_a_deleted_queue_are_cancelled", clocks: settable, run: fanInDeletedRows, stage: stageClientTx},
-		{name: "F5_E15_missing_home_queue", clocks: settable, run: fanInMissingHome, stage: stageClientTx},
-		{name: "F7_E15_batch_is_cancelled_before_ingestion", clocks: settable, run: fanInCancelledRows, stage: stageClientTx},
-		{name: "F4_F6_closed_batch_accepts_an_inherited_row", clocks: settable, run: fanInInheritedRows, stage: stageClientTx},
-		{name: "F6_F7_row_inherits_a_cancellation", clocks: settable, run: fanInRowsInheritCancellation, stage: stageClientTx},
-		{name: "F6_F8_inherited_row_outlives_the_home_queue", clocks: settable, run: fanInRowsOfDeletedHome, stage: stageClientTx},
-		{name: "F6_E1_inherited_keys_of_a_row_are_not_content", clocks: settable, run: fanInInheritedDuplicates, stage: stageClientTx},
+		{name: "F5_E12_members_that_await_ingestion", clocks: settable, run: batchesWaitingRows, stage: stageClientTx},
+		{name: "F5_E12_callback_is_ingested_first", clocks: settable, run: batchesCallbackFirst, stage: stageClientTx},
+		{name: "F5_E15_refused_member_is_unfinished", clocks: settable, run: batchesRefusedRow, stage: stageClientTx},
+		{name: "F5_E1_E3_duplicate_and_reused_rows", clocks: settable, run: batchesDuplicateRows, stage: stageClientTx},
+		{name: "F4_F5_E15_batch_refuses_rows", clocks: settable, run: batchesRefusesRows, stage: stageClientTx},
+		{name: "F5_E15_late_row_is_no_member", clocks: settable, run: batchesLateRow, stage: stageClientTx},
+		{name: "F7_E12_member_counts_once_during_ingestion", clocks: settable, run: batchesCountedOnce, stage: stageClientTx},
+		{name: "F2_rows_of_a_deleted_queue_are_cancelled", clocks: settable, run: batchesDeletedRows, stage: stageClientTx},
+		{name: "F5_E15_missing_home_queue", clocks: settable, run: batchesMissingHome, stage: stageClientTx},
+		{name: "F7_E15_batch_is_cancelled_before_ingestion", clocks: settable, run: batchesCancelledRows, stage: stageClientTx},
+		{name: "F4_F6_closed_batch_accepts_an_inherited_row", clocks: settable, run: batchesInheritedRows, stage: stageClientTx},
+		{name: "F6_F7_row_inherits_a_cancellation", clocks: settable, run: batchesRowsInheritCancellation, stage: stageClientTx},
+		{name: "F6_F8_inherited_row_outlives_the_home_queue", clocks: settable, run: batchesRowsOfDeletedHome, stage: stageClientTx},
+		{name: "F6_E1_inherited_keys_of_a_row_are_not_content", clocks: settable, run: batchesInheritedDuplicates, stage: stageClientTx},
 	}
 }
 
@@ -39,7 +39,7 @@ func (e *env) resolveRefused(t *testing.T, discard bool) {
 	require.NoError(t, err)
 }
 
-func fanInWaitingRows(t *testing.T, e *env) {
+func batchesWaitingRows(t *testing.T, e *env) {
 	e.commitRows(t, e.row("", "member", e.member("a")))
 	require.Equal(t, e.batch("a"), e.listIncoming(t, storage.IncomingFilter{})[0].Batch)
 	e.requireBatch(t, "a", 1, storage.BatchOutcome{})
@@ -56,7 +56,7 @@ func fanInWaitingRows(t *testing.T, e *env) {
 	e.claimCallback(t, callback, 2, 0, 0)
 }
 
-func fanInCallbackFirst(t *testing.T, e *env) {
+func batchesCallbackFirst(t *testing.T, e *env) {
 	other := e.withQueue(e.newQueue(t, settings()))
 	references := e.commitRows(t, e.row("", "callback", after("a"), requireSuccess), other.row("", "member", e.member("a")))
 	p := IngestPage(100)
@@ -73,7 +73,7 @@ func fanInCallbackFirst(t *testing.T, e *env) {
 	e.claimCallback(t, e.byReference(t, references[0]).Ref, 1, 0, 0)
 }
 
-func fanInRefusedRow(t *testing.T, e *env) {
+func batchesRefusedRow(t *testing.T, e *env) {
 	for _, discard := range []bool{false, true} {
 		e := e.withQueue(e.newQueue(t, settings()))
 		references := e.commitRows(t, e.row("", "fits", e.member("a")), e.row("", "too large", e.member("a")), e.row("", "end", after("a")))
@@ -102,7 +102,7 @@ func fanInRefusedRow(t *testing.T, e *env) {
 	e.claimCallback(t, e.enqueueOne(t, after("a")), 0, 0, 1)
 }
 
-func fanInDuplicateRows(t *testing.T, e *env) {
+func batchesDuplicateRows(t *testing.T, e *env) {
 	member := e.row("", "member", e.member("a"), idempotent("same", ""))
 	e.commitRows(t, member)
 	e.ingest(t)
@@ -131,7 +131,7 @@ func fanInDuplicateRows(t *testing.T, e *env) {
 	e.claimCallback(t, dead[0].Ref, 1, 0, 0)
 }
 
-func fanInRefusesRows(t *testing.T, e *env) {
+func batchesRefusesRows(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(e.member("closed")), e.message(after("closed")))
 	e.complete(t, e.claimOne(t))
 	e.complete(t, e.claimExactly(t, refs[1])[0])
@@ -150,7 +150,7 @@ func fanInRefusesRows(t *testing.T, e *env) {
 	e.requireNoBatch(t, "unknown")
 }
 
-func fanInInheritedRows(t *testing.T, e *env) {
+func batchesInheritedRows(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(e.member("a")), e.message(after("a")))
 	e.complete(t, e.claimOne(t))
 	e.complete(t, e.claimExactly(t, refs[1])[0])
@@ -160,7 +160,7 @@ func fanInInheritedRows(t *testing.T, e *env) {
 	e.requireBatch(t, "a", 1, storage.BatchOutcome{Completed: 1})
 }
 
-func fanInRowsInheritCancellation(t *testing.T, e *env) {
+func batchesRowsInheritCancellation(t *testing.T, e *env) {
 	e.limitGroups(t, 1, 0)
 	e.enqueueOne(t, e.member("a"), idempotent("used", ""))
 	e.complete(t, e.claimOne(t))
@@ -184,7 +184,7 @@ func fanInRowsInheritCancellation(t *testing.T, e *env) {
 	e.claimExactly(t, pending)
 }
 
-func fanInRowsOfDeletedHome(t *testing.T, e *env) {
+func batchesRowsOfDeletedHome(t *testing.T, e *env) {
 	home := e.withQueue(e.newQueue(t, settings()))
 	e.enqueueOne(t, home.member("a"))
 	e.complete(t, e.claimOne(t))
@@ -202,7 +202,7 @@ func fanInRowsOfDeletedHome(t *testing.T, e *env) {
 	}
 }
 
-func fanInInheritedDuplicates(t *testing.T, e *env) {
+func batchesInheritedDuplicates(t *testing.T, e *env) {
 	same := idempotent("same", "")
 	e.commitRows(t, e.row("", "next", same))
 	e.ingest(t)
@@ -217,7 +217,7 @@ func fanInInheritedDuplicates(t *testing.T, e *env) {
 	require.Equal(t, 2, e.ingest(t).Reused)
 }
 
-func fanInLateRow(t *testing.T, e *env) {
+func batchesLateRow(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(e.member("a")), e.message(after("a")))
 	e.complete(t, e.claimOne(t))
 	e.reject(t, refs[1])
@@ -240,7 +240,7 @@ func fanInLateRow(t *testing.T, e *env) {
 	e.claimCallback(t, last, 1, 0, 1)
 }
 
-func fanInCountedOnce(t *testing.T, e *env) {
+func batchesCountedOnce(t *testing.T, e *env) {
 	const members = 20
 	e.commitRows(t, slices.Repeat([]storage.NewMessage{e.row("", "member", e.member("a"))}, members)...)
 	var ingestion errgroup.Group
@@ -263,7 +263,7 @@ func fanInCountedOnce(t *testing.T, e *env) {
 	}
 }
 
-func fanInDeletedRows(t *testing.T, e *env) {
+func batchesDeletedRows(t *testing.T, e *env) {
 	other := e.withQueue(e.newQueue(t, settings()))
 	e.commitRows(t, other.row("", "too large", e.member("a")))
 	e.ingestWith(t, smallPage())
@@ -274,7 +274,7 @@ func fanInDeletedRows(t *testing.T, e *env) {
 	e.claimCallback(t, callback, 0, 0, 2)
 }
 
-func fanInMissingHome(t *testing.T, e *env) {
+func batchesMissingHome(t *testing.T, e *env) {
 	home := e.missingQueue("home")
 	references := e.commitRows(t, e.row("k", "member", home.member("a")), e.row("k", "next"))
 	res := e.ingestWith(t, IngestPage(100))
@@ -293,7 +293,7 @@ func fanInMissingHome(t *testing.T, e *env) {
 	home.requireBatch(t, "a", 1, storage.BatchOutcome{})
 }
 
-func fanInCancelledRows(t *testing.T, e *env) {
+func batchesCancelledRows(t *testing.T, e *env) {
 	references := e.commitRows(t, e.row("", "member", e.member("a")), e.row("", "callback", after("a")))
 	b := e.markBatch(t, "a", storage.MarkCancelled).Batch
 	require.True(t, b.Cancelled)

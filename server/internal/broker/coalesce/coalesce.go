@@ -1,11 +1,11 @@
-// Package batch combines concurrent enqueue, settle and renew calls into shared statements, because
+// Package coalesce combines concurrent enqueue, settle and renew calls into shared statements, because
 // database cost depends more on statements and commits than on rows.
 //
 // Each kind of call waits in its own in-memory queue, called a lane. Calls that may lock an
 // ordering key or idempotency key have separate lanes, so that waiting for such a lock does not
 // delay other calls. A call that is blocked by another transaction's lock leaves its batch and
 // waits separately. See docs/internals/batching.md.
-package batch
+package coalesce
 
 import (
 	"context"
