@@ -76,8 +76,8 @@ func readEngineSource(t *testing.T) *goSource {
 	require.NoError(t, err)
 	var parsed []*ast.File
 	for _, name := range files {
-		// SQL Server does not set Engine.GroupClaims, so it never runs the code in claim_group.go.
-		if strings.HasSuffix(name, "_test.go") || filepath.Base(name) == "claim_group.go" {
+		// SQL Server does not set Engine.ShareClaims, so it never runs the code in claim_shared.go.
+		if strings.HasSuffix(name, "_test.go") || filepath.Base(name) == "claim_shared.go" {
 			continue
 		}
 		f, err := parser.ParseFile(g.fset, name, nil, parser.SkipObjectResolution)

@@ -138,7 +138,7 @@ func TestMigrationsParse(t *testing.T) {
 func TestStatementsMatchMySQL(t *testing.T) {
 	mysql, err := renderMySQL()
 	require.NoError(t, err)
-	grouping := func(name string) bool { return strings.HasPrefix(name, "claim_group_") } // see Engine.GroupClaims
+	grouping := func(name string) bool { return strings.HasPrefix(name, "claim_shared_") } // see Engine.ShareClaims
 	assert.Equal(t, slices.DeleteFunc(serverStatements(mysql), grouping), statementNames(t))
 	for _, name := range statementNames(t) {
 		t.Run(name, func(t *testing.T) {

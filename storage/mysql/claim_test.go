@@ -72,21 +72,21 @@ func TestC12ClaimReadsFewRows(t *testing.T) {
 		require.LessOrEqual(t, d.rowsRead(t, "claim_next", 2, fromStart), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_lock", 3, "0, TIMESTAMP'1970-01-01 00:00:00'"), few)
 		require.LessOrEqual(t, d.rowsRead(t, "claim_poll", 3, "-5, TIMESTAMP'9999-01-01 00:00:00'"), few, "the scan must skip to the cursor")
-		require.LessOrEqual(t, d.rowsRead(t, "claim_group_peek", 3, fromStart), few, "leased messages count toward the limit")
-		require.LessOrEqual(t, d.rowsRead(t, "claim_group_peek", 3, "-5, TIMESTAMP'9999-01-01 00:00:00'"), few, "the scan must skip to the cursor")
+		require.LessOrEqual(t, d.rowsRead(t, "claim_shared_peek", 3, fromStart), few, "leased messages count toward the limit")
+		require.LessOrEqual(t, d.rowsRead(t, "claim_shared_peek", 3, "-5, TIMESTAMP'9999-01-01 00:00:00'"), few, "the scan must skip to the cursor")
 		require.Greater(t, d.rowsRead(t, "claim_poll", 3, fromStart), 5000, "control: the counters must detect a long scan")
 		// Update the optimizer statistics for the second iteration.
 		d.rows(t, "ANALYZE TABLE message")
 	}
 	for name, index := range map[string]string{
-		"claim_lock": "message_ready", "claim_group_peek": "message_ready", "claim_due": "message_delayed", "claim_next": "message_delayed",
+		"claim_lock": "message_ready", "claim_shared_peek": "message_ready", "claim_due": "message_delayed", "claim_next": "message_delayed",
 		"claim_due_priority": "message_ready", "claim_due_level": "message_ready", "claim_due_range": "message_ready",
 	} {
 		text, err := mysql.Statement(name)
 		require.NoError(t, err)
 		for _, row := range d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+withLiterals(t, text)) {
 			require.Equal(t, index, row["key"], name)
-			if name == "claim_group_peek" {
+			if name == "claim_shared_peek" {
 				require.Equal(t, "range", row["type"], "the scan must start at the cursor")
 			}
 			require.NotContains(t, row["Extra"], "filesort", "%s: the index must provide the order (C9)", name)

@@ -201,7 +201,7 @@ func TestC12C18LookupsDoNotReadTheBacklog(t *testing.T) {
 		}
 		return n
 	}
-	for _, name := range []string{"sweep_queues", "sweep_page", "quiet_queues", "claim_group_queues", "key_status"} {
+	for _, name := range []string{"sweep_queues", "sweep_page", "quiet_queues", "claim_shared_queues", "key_status"} {
 		text, err := mysql.Statement(name)
 		require.NoError(t, err)
 		text = strings.ReplaceAll(withLiterals(t, text), "'[]'", "'[[1], [2]]'")

@@ -121,7 +121,7 @@ func engine(c Config, database string) *sqlengine.Engine {
 		Values:     values{},
 		Errors:     classifier{},
 
-		GroupClaims:     true,
+		ShareClaims:     true,
 		CheckWritable:   checkWritable,
 		InsertAndCommit: insertAndCommit,
 	}

@@ -173,7 +173,7 @@ func TestC12PlansOfAllStatements(t *testing.T) {
 			require.NoError(t, err)
 			locks := !strings.HasPrefix(strings.ToUpper(text), "SELECT") || strings.Contains(text, "FOR UPDATE")
 			for _, row := range d.rows(t, "EXPLAIN FORMAT=TRADITIONAL "+withLiterals(t, text)) {
-				if name == "quiet_queues" || name == "claim_group_queues" {
+				if name == "quiet_queues" || name == "claim_shared_queues" {
 					require.NotContains(t, row["Extra"], "filesort", "%s: only the first entry of each index may be read", shape.name)
 				}
 				if (shape.full || locks) && allowedScans[name] == "" && isFullScan(text, row) {

@@ -22,7 +22,7 @@ var writeStatement = regexp.MustCompile(`^(INSERT|REPLACE|UPDATE|DELETE)\s`)
 // not imitate SQL Server's locking: its reads still return the committed versions of locked rows.
 func withSQLServerBranches(e sqlengine.Engine) *sqlengine.Engine {
 	e.ReadsSkipLocked = true
-	e.GroupClaims = false
+	e.ShareClaims = false
 	e.Qualifier = ""
 	e.Begin = beginVariant
 	e.ClaimLock = func(tx sqlengine.Querier, queueID int64) sqlengine.Querier {

@@ -32,7 +32,7 @@ func (s *Store) claimReady(ctx context.Context, p storage.ClaimParams, b *claimR
 	c := &readyClaim{params: p, request: b}
 	run := func(claims ...*readyClaim) error { return s.runReady(ctx, claims) }
 	if p.Combine {
-		err = s.claimGroups.Do(p, len(b.callOf), c, run)
+		err = s.sharedClaims.Do(p, len(b.callOf), c, run)
 	} else {
 		err = p.Alone(func() error { return run(c) })
 	}

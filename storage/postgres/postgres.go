@@ -63,7 +63,7 @@ type Store struct {
 	// claim_ready, had to fall back to "claim". Claims on such a queue go straight to "claim". The
 	// queue leaves the set when a claim's result shows that the fast statement would have sufficed.
 	skipFastPath queueSet
-	claimGroups  core.ClaimGroups[*readyClaim]
+	sharedClaims core.SharedClaims[*readyClaim]
 
 	retention   core.Retention
 	clearing    core.Clearing

@@ -9,5 +9,5 @@
 //
 // The queue logic is in package sqlengine. This package supplies connections, transactions and an
 // SQL dialect, and manages disk space. To read the code, start with engine.go, then write.go and
-// group.go.
+// writer.go.
 package sqlite

@@ -34,7 +34,7 @@ const maxClaimAttempts = 5
 // there is nothing to claim and no request repeats an earlier claim id. Otherwise a transaction
 // locks messages, starting at the first claimable one that the read found. The transaction then
 // writes their leases and reads the messages back. Concurrent claims on different queues may share
-// the read and the transaction; see [Engine.GroupClaims].
+// the read and the transaction; see [Engine.ShareClaims].
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
 	if len(p.Calls) == 0 {
 		return storage.ClaimResult{}, nil
@@ -43,14 +43,14 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 		p.Gate = nil // concurrent claims share the transaction of a single writer
 	}
 	k := &claimer{p: p}
-	err := s.joinGroup(ctx, k)
+	err := s.joinShared(ctx, k)
 	for n := 0; err == nil && !k.served && n < maxClaimAttempts; n++ {
 		err = p.Alone(func() error { return s.claimOnce(ctx, k) })
 	}
 	if err == nil && !k.served {
 		err = fmt.Errorf("%s: claim: %w: every attempt conflicted with a concurrent call using the same claim id", s.engine.Name, storage.ErrUnavailable)
 	}
-	s.chooseGrouping(k)
+	s.chooseSharing(k)
 	if err != nil {
 		return core.FailedClaim(k.res, err)
 	}

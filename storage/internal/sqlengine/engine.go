@@ -41,9 +41,9 @@ type Engine struct {
 	// transactions on the queue until tx ends. If the wait for that lock times out, the statement
 	// MUST NOT run, and it fails with [ErrBusy]. ClaimLock is nil if row locks suffice.
 	ClaimLock func(tx Querier, queueID int64) Querier
-	// GroupClaims lets concurrent claims on different queues share a transaction. The engine MUST
-	// have no ClaimLock, and MUST supply the statements that claim_group.go names.
-	GroupClaims bool
+	// ShareClaims lets concurrent claims on different queues share a transaction. The engine MUST
+	// have no ClaimLock, and MUST supply the statements that claim_shared.go names.
+	ShareClaims bool
 	// Insert adds rows to the message table by running st, the compiled message_insert statement.
 	// It returns the generated ids, which MUST increase in row order.
 	Insert func(ctx context.Context, q Querier, st Statement, rows []MessageRow) ([]int64, error)

@@ -36,8 +36,8 @@ type Store struct {
 	finishTurns   core.Turns[int64]
 	dueKeys       core.DueKeys
 
-	claimGroups core.ClaimGroups[*claimer]
-	// ungrouped holds the ids of the queues whose claims join no group; see chooseGrouping.
+	sharedClaims core.SharedClaims[*claimer]
+	// ungrouped holds the ids of the queues whose claims join no group; see chooseSharing.
 	ungrouped sync.Map
 
 	// These cursors track where scans start in the two tables that client transactions write to:

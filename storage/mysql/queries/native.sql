@@ -51,7 +51,7 @@ WHERE q.queue_id = :queue_id
 
 -- name: claim_lease
 -- Leases the listed messages, each with its own token, lease length and worker id. The caller has
--- locked them with claim_lock, claim_due or claim_group_lock. Apart from generated columns, the
+-- locked them with claim_lock, claim_due or claim_shared_lock. Apart from generated columns, the
 -- only indexed one that changes is the stage of a delayed message. The clock is read once, so that a
 -- lease ends exactly its length after the claim time (D11). max_attempts is assigned first, to read
 -- the old attempt.

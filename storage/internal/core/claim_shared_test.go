@@ -11,10 +11,10 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestClaimGroups(t *testing.T) {
+func TestSharedClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
-			groups     ClaimGroups[int64]
+			groups     SharedClaims[int64]
 			wg         sync.WaitGroup
 			statements = make(chan []int64, 10) // the queue ids of each statement
 			finish     = make(chan struct{})
@@ -43,7 +43,7 @@ func TestClaimGroups(t *testing.T) {
 		require.Equal(t, []int64{4}, <-statements, "a claim that does not fit runs alone")
 		require.Zero(t, time.Since(began), "none of these claims waited")
 		require.Equal(t, []int64{2, 3}, <-statements)
-		require.Equal(t, maxGroupWait, time.Since(began), "a slow statement delays the next group only briefly")
+		require.Equal(t, maxShareWait, time.Since(began), "a slow statement delays the next group only briefly")
 		close(finish)
 		wg.Wait()
 
@@ -55,10 +55,10 @@ func TestClaimGroups(t *testing.T) {
 }
 
 // Shared statements bypass the broker's gate, so slow ones must not be able to fill the pool.
-func TestA15SlowClaimGroupsUseFewConnections(t *testing.T) {
+func TestA15SlowSharedClaimsUseFewConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
-			groups ClaimGroups[int64]
+			groups SharedClaims[int64]
 			wg     sync.WaitGroup
 			finish = make(chan struct{})
 			errs   = make(chan error, 10)
@@ -71,7 +71,7 @@ func TestA15SlowClaimGroupsUseFewConnections(t *testing.T) {
 					return nil
 				})
 			})
-			<-time.After(3 * maxGroupWait)
+			<-time.After(3 * maxShareWait)
 		}
 		<-time.After(time.Second)
 		gated := len(errs)

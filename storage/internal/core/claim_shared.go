@@ -12,10 +12,10 @@ const (
 	// maxGroupMessages limits the total number of messages that the claims sharing one statement may
 	// request. A claim that would exceed it runs its own statement.
 	maxGroupMessages = 4000
-	// maxGroupWait limits how long a batch of claims (a [claimGroup]) waits for the previous
+	// maxShareWait limits how long a batch of claims (a [sharedClaim]) waits for the previous
 	// batch's statement to finish, so that a slow scan of one queue does not hold up later claims
 	// on other queues.
-	maxGroupWait = 10 * time.Millisecond
+	maxShareWait = 10 * time.Millisecond
 	// Shared statements pass no gate (A15), so at most maxRunningGroups run at once. If a group has
 	// waited maxSlotWait for one of them to end, its claims run alone.
 	maxRunningGroups, maxSlotWait = 2, 100 * time.Millisecond
@@ -25,8 +25,8 @@ const (
 	MaxGroupBytes = 32 << 20
 )
 
-// claimGroup is a set of claims on different queues that share one statement and one commit.
-type claimGroup[C any] struct {
+// sharedClaim is a set of claims on different queues that share one statement and one commit.
+type sharedClaim[C any] struct {
 	claims   []C
 	queues   []int64
 	messages int
@@ -36,12 +36,12 @@ type claimGroup[C any] struct {
 	dissolved bool
 }
 
-// ClaimGroups combines concurrent claims into shared statements. Claims that arrive while a
+// SharedClaims combines concurrent claims into shared statements. Claims that arrive while a
 // group's statement is running form the next group. Otherwise a claim starts at once. C is a
 // backend's state for one claim. The zero value is ready to use.
-type ClaimGroups[C any] struct {
+type SharedClaims[C any] struct {
 	mu   sync.Mutex
-	open *claimGroup[C]  // the group that accepts claims, if any
+	open *sharedClaim[C] // the group that accepts claims, if any
 	last <-chan struct{} // the done channel of the group that started most recently
 	// running is a semaphore for maxRunningGroups.
 	running chan struct{}
@@ -51,7 +51,7 @@ type ClaimGroups[C any] struct {
 // statement. The goroutine that adds the first claim calls run for the whole group. If the group is
 // full or already has a claim on the same queue, or too many statements are running, Do calls run
 // for c alone.
-func (gs *ClaimGroups[C]) Do(p storage.ClaimParams, wanted int, c C, run func(...C) error) error {
+func (gs *SharedClaims[C]) Do(p storage.ClaimParams, wanted int, c C, run func(...C) error) error {
 	alone := func() error { return p.Alone(func() error { return run(c) }) }
 	gs.mu.Lock()
 	if gs.running == nil {
@@ -59,7 +59,7 @@ func (gs *ClaimGroups[C]) Do(p storage.ClaimParams, wanted int, c C, run func(..
 	}
 	g, previous := gs.open, gs.last
 	if g == nil {
-		g = &claimGroup[C]{done: make(chan struct{})}
+		g = &sharedClaim[C]{done: make(chan struct{})}
 		gs.open = g
 	}
 	first := len(g.claims) == 0
@@ -82,12 +82,12 @@ func (gs *ClaimGroups[C]) Do(p storage.ClaimParams, wanted int, c C, run func(..
 }
 
 // lead waits for g's turn, and then runs its statement or dissolves it.
-func (gs *ClaimGroups[C]) lead(g *claimGroup[C], previous <-chan struct{}, run func(...C) error) {
+func (gs *SharedClaims[C]) lead(g *sharedClaim[C], previous <-chan struct{}, run func(...C) error) {
 	defer close(g.done)
 	if previous != nil {
 		select {
 		case <-previous:
-		case <-time.After(maxGroupWait):
+		case <-time.After(maxShareWait):
 		}
 	}
 	select {

@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	qClaimGroupQueues  statement = "claim_group_queues"
-	qClaimGroupPeek    statement = "claim_group_peek"
-	qClaimGroupReplays statement = "claim_group_replays"
-	qClaimGroupRecord  statement = "claim_group_record"
-	qClaimGroupLock    statement = "claim_group_lock"
+	qClaimSharedQueues  statement = "claim_shared_queues"
+	qClaimSharedPeek    statement = "claim_shared_peek"
+	qClaimSharedReplays statement = "claim_shared_replays"
+	qClaimSharedRecord  statement = "claim_shared_record"
+	qClaimSharedLock    statement = "claim_shared_lock"
 )
 
 const (
@@ -26,13 +26,13 @@ const (
 	peekSlack = 16
 )
 
-// joinGroup tries to serve k together with concurrent claims on other queues.
-func (s *Store) joinGroup(ctx context.Context, k *claimer) error {
-	if _, alone := s.ungrouped.Load(k.p.QueueID); alone || !k.p.Combine || !s.engine.GroupClaims {
+// joinShared tries to serve k together with concurrent claims on other queues.
+func (s *Store) joinShared(ctx context.Context, k *claimer) error {
+	if _, alone := s.ungrouped.Load(k.p.QueueID); alone || !k.p.Combine || !s.engine.ShareClaims {
 		return nil
 	}
 	wanted := core.Wanted(k.p.Calls, core.ServedCalls(len(k.p.Calls)))
-	return s.claimGroups.Do(k.p, wanted, k, func(group ...*claimer) error {
+	return s.sharedClaims.Do(k.p, wanted, k, func(group ...*claimer) error {
 		if len(group) == 1 {
 			return s.claimOnce(ctx, group[0])
 		}
@@ -44,9 +44,9 @@ func (s *Store) joinGroup(ctx context.Context, k *claimer) error {
 	})
 }
 
-// chooseGrouping keeps the next claim on k's queue out of groups if k was large or the queue has a
+// chooseSharing keeps the next claim on k's queue out of groups if k was large or the queue has a
 // limit. Such a claim would gain nothing and delay the others.
-func (s *Store) chooseGrouping(k *claimer) {
+func (s *Store) chooseSharing(k *claimer) {
 	if k.limited || len(k.selected) >= maxPeek {
 		s.ungrouped.Store(k.p.QueueID, true)
 	} else {
@@ -124,7 +124,7 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 		}
 	}
 	// Read the clock first: scan cursors advance to it.
-	steps = slices.Insert(steps, 0, queryStep(qClaimGroupQueues, args(c.list(queues)), func(rows Row) error {
+	steps = slices.Insert(steps, 0, queryStep(qClaimSharedQueues, args(c.list(queues)), func(rows Row) error {
 		var (
 			i    int
 			q    claimer
@@ -143,7 +143,7 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 	}))
 	// Check the claim ids last, so that a request sees either its messages or its earlier call (C14).
 	if len(ids) > 0 {
-		steps = append(steps, queryStep(qClaimGroupReplays, args(c.list(ids)), func(rows Row) error {
+		steps = append(steps, queryStep(qClaimSharedReplays, args(c.list(ids)), func(rows Row) error {
 			var i int
 			err := rows.Scan(&i)
 			group[i].hasReplay = true
@@ -161,7 +161,7 @@ func (k *claimer) peekSteps(p *peek) (steps []step) {
 	first := parts[0].negPriority
 	for _, part := range parts[min(1, len(parts)-1):] {
 		read := 0
-		steps = append(steps, queryStep(qClaimGroupPeek, args(
+		steps = append(steps, queryStep(qClaimSharedPeek, args(
 			arg("queue_id", k.p.QueueID), arg("first_neg_priority", first), arg("last_neg_priority", part.last),
 			arg("neg_priority", part.negPriority), arg("ready_time", k.c.s.engine.Values.Time(part.ready)), arg("limit", int64(limit)),
 		), func(rows Row) error {
@@ -203,9 +203,9 @@ func (c *session) leaseSelected(ctx context.Context, takers []*claimer) (leased 
 		}
 	}
 	if len(calls) > 0 { // first, for the reason given at reserveClaimIDs
-		steps = append(steps, expectStep(qClaimGroupRecord, len(calls), c.list(calls)))
+		steps = append(steps, expectStep(qClaimSharedRecord, len(calls), c.list(calls)))
 	}
-	err = c.pipeline(ctx, append(steps, queryStep(qClaimGroupLock, args(c.list(messages)), func(rows Row) error {
+	err = c.pipeline(ctx, append(steps, queryStep(qClaimSharedLock, args(c.list(messages)), func(rows Row) error {
 		var id int64
 		err := rows.Scan(&id)
 		locked[id] = true
