@@ -203,7 +203,7 @@ type statements struct {
 	ReplaceCancel   statement[refsArgs, none]
 	ReplacePlace    statement[replacePlaceArgs, int]
 
-	// replay.sql
+	// claim_retry.sql
 	ClaimCalls     statement[claimCallsArgs, claimCallRow]
 	ClaimReplayed  statement[replayedArgs, time.Time]
 	ClaimReplay    statement[replayArgs, replayRow]
