@@ -32,7 +32,7 @@ type Batch struct {
 	Callbacks int64
 	// Released is set once a callback has been released.
 	Released bool
-	// Cancelled and Accepted are set by [Batches.MarkBatch].
+	// Cancelled and Accepted are set by [Batches.DecideBatch].
 	Cancelled, Accepted bool
 	// Queues maps the id of each queue that has had a member or a callback to a position that none of
 	// those precedes.
@@ -43,19 +43,19 @@ type Batch struct {
 // Closed reports whether the batch refuses members that name it.
 func (b *Batch) Closed() bool { return b.Released || b.Cancelled }
 
-// BatchMark is a decision about a batch. It is final.
-type BatchMark int
+// BatchDecision is a decision about a batch. It is final.
+type BatchDecision int
 
-// BatchMark values.
+// BatchDecision values.
 const (
-	// MarkCancelled closes the batch, which then releases no callback. It cancels no message.
-	MarkCancelled BatchMark = iota + 1
-	// MarkAccepted stops dead and cancelled members from holding callbacks.
-	MarkAccepted
+	// BatchCancelled closes the batch, which then releases no callback. It cancels no message.
+	BatchCancelled BatchDecision = iota + 1
+	// BatchAccepted stops dead and cancelled members from holding callbacks.
+	BatchAccepted
 )
 
-// MarkBatchResult is the result of [Batches.MarkBatch].
-type MarkBatchResult struct {
+// DecideBatchResult is the result of [Batches.DecideBatch].
+type DecideBatchResult struct {
 	Batch Batch
 	// Ready reports that a callback may have become claimable.
 	Ready bool
@@ -73,6 +73,6 @@ type Batches interface {
 	// GetBatch returns a batch. It MUST NOT write.
 	GetBatch(ctx context.Context, ref BatchRef) (Batch, error)
 
-	// MarkBatch records a decision, and releases the callbacks that it frees.
-	MarkBatch(ctx context.Context, ref BatchRef, mark BatchMark) (MarkBatchResult, error)
+	// DecideBatch records a decision, and releases the callbacks that it frees.
+	DecideBatch(ctx context.Context, ref BatchRef, decision BatchDecision) (DecideBatchResult, error)
 }

@@ -123,28 +123,28 @@ type QueueReady struct {
 	ReadyTime time.Time
 }
 
-// FinishParams is the input to [ClientTx.Finish].
-type FinishParams struct {
+// ApplyMarksParams is the input to [ClientTx.ApplyMarks].
+type ApplyMarksParams struct {
 	// Limit is the maximum number of settlement marks (outcomes that client transactions have
 	// recorded) to process. It must be at least 1.
 	Limit int
 }
 
-// FinishResult is the result of [ClientTx.Finish].
-type FinishResult struct {
+// ApplyMarksResult is the result of [ClientTx.ApplyMarks].
+type ApplyMarksResult struct {
 	// Finished lists the messages that this call settled.
-	Finished []FinishedMark
+	Finished []AppliedMark
 	// Ready lists the queues in which a message was retried or became the next to run for its
 	// ordering key. It may also include queues in which neither happened.
 	Ready []QueueReady
-	// More reports that settlement marks may remain, so the caller should call Finish again
+	// More reports that settlement marks may remain, so the caller should call ApplyMarks again
 	// immediately.
 	More bool
 	Now  time.Time
 }
 
-// FinishedMark is one message that Finish settled.
-type FinishedMark struct {
+// AppliedMark is one message that ApplyMarks settled.
+type AppliedMark struct {
 	Ref        Ref
 	Outcome    Outcome
 	DeadReason DeadReason

@@ -47,7 +47,7 @@ type SweepResult struct {
 	// key.
 	Ready []int64
 	// NoKeys reports that SweepKeys would have found no ordering key, group or woken batch, and NoClientTx that Ingest and
-	// Finish would have found no row, at some time during the call. They let the server skip those
+	// ApplyMarks would have found no row, at some time during the call. They let the server skip those
 	// calls. A backend may always leave them false.
 	NoKeys, NoClientTx bool
 	// Next has a cursor for each queue that may have more undeliverable messages, in the order of

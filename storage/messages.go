@@ -345,7 +345,7 @@ type Notice struct {
 	// A notice never contains claim tokens.
 	Claims []Ref
 	// Incoming reports that an application may have enqueued a message in its own transaction, for
-	// [ClientTx.Ingest]. Marked reports the same of a settlement, for [ClientTx.Finish]. The database
+	// [ClientTx.Ingest]. Marked reports the same of a settlement, for [ClientTx.ApplyMarks]. The database
 	// sends such a notice when the transaction commits, and [TransactionNotify] sends one too.
 	Incoming, Marked bool
 	// Sender, if not zero, is a random id that lets a replica recognize its own notices. A notice

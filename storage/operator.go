@@ -10,7 +10,7 @@ type Explanation struct {
 	// Paused reports that the queue is paused.
 	Paused bool
 	// Settling reports that a client transaction has completed, retried or dead-lettered the
-	// message, but [ClientTx.Finish] has not yet processed that change. Message.State already shows
+	// message, but [ClientTx.ApplyMarks] has not yet processed that change. Message.State already shows
 	// the outcome.
 	Settling bool
 	// Parked reports that the message is waiting for another message with the same ordering key.

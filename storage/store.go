@@ -214,7 +214,7 @@ type Inspector interface {
 // MUST change a message only if, under its lock, it is still as it was seen: it has the same Ref,
 // State and Attempt, and either the same FinishTime or, if unfinished, the same ClaimTime,
 // ReadyTime and Blocked. They also leave out of the result a message that is locked, whose key is
-// locked, whose settlement by a client transaction awaits [ClientTx.Finish], or that exceeds the
+// locked, whose settlement by a client transaction awaits [ClientTx.ApplyMarks], or that exceeds the
 // transaction's limit on bytes. The caller can list those messages again and retry.
 type Operator interface {
 	// Import inserts one or more messages as [Messages.Enqueue] does, and gives each its past and its
@@ -293,7 +293,7 @@ type Maintenance interface {
 
 	// ClearDeleted removes up to limit rows per table that belong to deleted queues. It reports
 	// whether more work may remain. Unlike the other jobs, it may wait for a locked row until the
-	// lock timeout. It may leave rows that Finish, SweepKeys or Maintain will remove.
+	// lock timeout. It may leave rows that ApplyMarks, SweepKeys or Maintain will remove.
 	ClearDeleted(ctx context.Context, limit int) (more bool, err error)
 
 	// Maintain performs backend-specific housekeeping, such as deleting old [ClaimID] records. It
@@ -318,7 +318,7 @@ type Notifier interface {
 
 // ClientTx supports applications that enqueue, complete, retry or dead-letter messages inside their
 // own transactions, through the SQL interface that the schema installs. The server calls Ingest and
-// Finish to process what was committed. Both are safe to run on all replicas at once.
+// ApplyMarks to process what was committed. Both are safe to run on all replicas at once.
 type ClientTx interface {
 	// Ingest creates messages from the rows that client transactions have committed to the staging
 	// table named incoming. It assigns each message's [Ref.Position] and ready time, and applies
@@ -340,9 +340,9 @@ type ClientTx interface {
 	// ResolveRefused retries or discards one page of refused rows.
 	ResolveRefused(ctx context.Context, p RefusedParams) (RefusedResult, error)
 
-	// Finish applies the outcomes (complete, retry or dead-letter) that committed client
+	// ApplyMarks applies the outcomes (complete, retry or dead-letter) that committed client
 	// transactions have recorded in message rows. The effect MUST match that of [Messages.Settle].
-	Finish(ctx context.Context, p FinishParams) (FinishResult, error)
+	ApplyMarks(ctx context.Context, p ApplyMarksParams) (ApplyMarksResult, error)
 
 	// TransactionSQL returns the statements for the named queue, which need not exist, without
 	// querying the database. It returns [ErrNotSupported] if the backend has no SQL.

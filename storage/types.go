@@ -38,8 +38,8 @@ const (
 	StateProcessing State = 1
 	StateCompleted  State = 2
 	// StateSettling marks a message that was settled in a client transaction and awaits
-	// [ClientTx.Finish]. Backends never return this state. Instead, they return the state that the
-	// message will have after Finish.
+	// [ClientTx.ApplyMarks]. Backends never return this state. Instead, they return the state that the
+	// message will have after ApplyMarks.
 	StateSettling  State = 3
 	StateDead      State = 4
 	StateCancelled State = 5

@@ -189,8 +189,8 @@ func (m *memory) Ingest(context.Context, storage.IngestParams) (storage.IngestRe
 	return storage.IngestResult{Now: time.Now()}, nil
 }
 
-func (m *memory) Finish(context.Context, storage.FinishParams) (storage.FinishResult, error) {
-	return storage.FinishResult{Now: time.Now()}, nil
+func (m *memory) ApplyMarks(context.Context, storage.ApplyMarksParams) (storage.ApplyMarksResult, error) {
+	return storage.ApplyMarksResult{Now: time.Now()}, nil
 }
 
 func (m *memory) ClearDeleted(context.Context, int) (bool, error) { return false, nil }

@@ -246,16 +246,16 @@ func (s *store) GetBatch(ctx context.Context, ref storage.BatchRef) (storage.Bat
 	return forward(ctx, s, storeop.GetBatch, func() (storage.Batch, error) { return s.next.GetBatch(ctx, ref) })
 }
 
-func (s *store) MarkBatch(ctx context.Context, ref storage.BatchRef, mark storage.BatchMark) (storage.MarkBatchResult, error) {
-	return forward(ctx, s, storeop.MarkBatch, func() (storage.MarkBatchResult, error) { return s.next.MarkBatch(ctx, ref, mark) })
+func (s *store) DecideBatch(ctx context.Context, ref storage.BatchRef, decision storage.BatchDecision) (storage.DecideBatchResult, error) {
+	return forward(ctx, s, storeop.DecideBatch, func() (storage.DecideBatchResult, error) { return s.next.DecideBatch(ctx, ref, decision) })
 }
 
 func (s *store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	return forward(ctx, s, storeop.Ingest, func() (storage.IngestResult, error) { return s.next.Ingest(ctx, p) })
 }
 
-func (s *store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
-	return forward(ctx, s, storeop.Finish, func() (storage.FinishResult, error) { return s.next.Finish(ctx, p) })
+func (s *store) ApplyMarks(ctx context.Context, p storage.ApplyMarksParams) (storage.ApplyMarksResult, error) {
+	return forward(ctx, s, storeop.ApplyMarks, func() (storage.ApplyMarksResult, error) { return s.next.ApplyMarks(ctx, p) })
 }
 
 func (s *store) ListIncoming(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error) {

@@ -49,7 +49,7 @@ const (
 	CancelMessages
 
 	GetBatch
-	MarkBatch
+	DecideBatch
 
 	Sweep
 	CorrectTimes
@@ -71,7 +71,7 @@ const (
 	ListIncoming
 	CountRefused
 	ResolveRefused
-	Finish
+	ApplyMarks
 
 	end
 )
@@ -155,8 +155,8 @@ var table = [end]struct {
 	Reschedule:     {"Reschedule", Abandonable},
 	CancelMessages: {"CancelMessages", Abandonable},
 
-	GetBatch:  {"GetBatch", 0},
-	MarkBatch: {"MarkBatch", 0},
+	GetBatch:    {"GetBatch", 0},
+	DecideBatch: {"DecideBatch", 0},
 
 	Sweep:        {"Sweep", TakesExpired},
 	CorrectTimes: {"CorrectTimes", 0},
@@ -178,7 +178,7 @@ var table = [end]struct {
 	ListIncoming:   {"ListIncoming", 0},
 	CountRefused:   {"CountRefused", 0},
 	ResolveRefused: {"ResolveRefused", 0},
-	Finish:         {"Finish", 0},
+	ApplyMarks:     {"ApplyMarks", 0},
 }
 
 // String returns the operation's name, for metric labels and messages.

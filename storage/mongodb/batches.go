@@ -299,8 +299,8 @@ func (s *Store) readBatch(ctx context.Context, ref storage.BatchRef) (b core.Bat
 	return b, incoming, err
 }
 
-// MarkBatch implements storage.Batches. It needs all shards.
-func (s *Store) MarkBatch(ctx context.Context, ref storage.BatchRef, mark storage.BatchMark) (storage.MarkBatchResult, error) {
+// DecideBatch implements storage.Batches. It needs all shards.
+func (s *Store) DecideBatch(ctx context.Context, ref storage.BatchRef, decision storage.BatchDecision) (storage.DecideBatchResult, error) {
 	var marked *storage.Batch
 	k := keyOfBatch(ref)
 	change := func(t *tx, q *queue) error {
@@ -313,20 +313,20 @@ func (s *Store) MarkBatch(ctx context.Context, ref storage.BatchRef, mark storag
 		if err != nil || !hasRecord(b) && incoming == 0 {
 			return err
 		}
-		b.Mark(mark, q.Now)
+		b.Decide(decision, q.Now)
 		err = t.examineBatch(k, incoming > 0)
 		marked = new(b.Batch)
 		marked.Unfinished += incoming
 		return err
 	}
-	last, err := s.transactIn(ctx, "mark batch", scope{queues: []int64{ref.QueueID}, allShards: true}, withQueue(ref.QueueID, change))
+	last, err := s.transactIn(ctx, "decide batch", scope{queues: []int64{ref.QueueID}, allShards: true}, withQueue(ref.QueueID, change))
 	switch {
 	case ignoreDeleted(err) != nil:
-		return storage.MarkBatchResult{}, err
+		return storage.DecideBatchResult{}, err
 	case err != nil || marked == nil:
-		return storage.MarkBatchResult{}, storage.ErrBatchNotFound
+		return storage.DecideBatchResult{}, storage.ErrBatchNotFound
 	}
-	return storage.MarkBatchResult{Batch: *marked, Ready: len(last.ready) > 0, Now: last.now}, nil
+	return storage.DecideBatchResult{Batch: *marked, Ready: len(last.ready) > 0, Now: last.now}, nil
 }
 
 // discardMembers deletes incoming messages whose batches have existing home queues, and counts them

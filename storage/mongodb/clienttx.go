@@ -15,8 +15,8 @@ func (s *Store) TransactionSQL(string) (storage.TransactionSQL, error) {
 	return storage.TransactionSQL{}, fmt.Errorf("%w: MongoDB has no SQL; use the Go package mongotx", storage.ErrNotSupported)
 }
 
-// Finish implements storage.ClientTx.
-func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (res storage.FinishResult, err error) {
+// ApplyMarks implements storage.ClientTx.
+func (s *Store) ApplyMarks(ctx context.Context, p storage.ApplyMarksParams) (res storage.ApplyMarksResult, err error) {
 	if res.Now, err = s.Now(ctx); err != nil {
 		return res, err
 	}
@@ -31,7 +31,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (res storage
 			return n, nil
 		},
 	}
-	more, err := marks.Finish(ctx, &s.finishTurns, min(p.Limit, maintenanceBatch))
+	more, err := marks.ApplyInTurns(ctx, &s.finishTurns, min(p.Limit, maintenanceBatch))
 	res.More = more
 	return res, errors.Join(append(errs, err)...)
 }
@@ -52,13 +52,13 @@ func (s *Store) findMarked(ctx context.Context, turn core.Turn[int64], limit int
 }
 
 // finishMessages applies the marks of messages, and returns how many no longer have one.
-func (s *Store) finishMessages(ctx context.Context, found []*message, res *storage.FinishResult) (done int, _ error) {
+func (s *Store) finishMessages(ctx context.Context, found []*message, res *storage.ApplyMarksResult) (done int, _ error) {
 	all := batches(found)
 	errs := make([]error, 0, len(all))
 	for _, refs := range all {
 		var (
 			last     *tx
-			finished []storage.FinishedMark
+			finished []storage.AppliedMark
 		)
 		id := refs[0].QueueID
 		err := s.write(ctx, "finish", id, func(t *tx, q *queue) error {
@@ -68,7 +68,7 @@ func (s *Store) finishMessages(ctx context.Context, found []*message, res *stora
 			for _, ref := range refs {
 				if m := t.unlocked(ref); m != nil && m.Mark != nil {
 					rec := t.finishMark(q, m)
-					finished = append(finished, storage.FinishedMark{Ref: ref, Outcome: rec.Outcome, DeadReason: rec.DeadReason})
+					finished = append(finished, storage.AppliedMark{Ref: ref, Outcome: rec.Outcome, DeadReason: rec.DeadReason})
 				}
 			}
 			return err

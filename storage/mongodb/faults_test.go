@@ -85,13 +85,13 @@ func marksOfDeletedQueue(t *testing.T, db *database, q testQueue, _ *hook) {
 	db.mark(t, ref, now)
 	_, err := q.DeleteQueue(t.Context(), "deleted", true)
 	require.NoError(t, err)
-	var finished []storage.FinishedMark
+	var finished []storage.AppliedMark
 	for more := true; more; {
-		res, err := q.Finish(t.Context(), storage.FinishParams{Limit: page})
+		res, err := q.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: page})
 		require.NoError(t, err)
 		finished, more = append(finished, res.Finished...), res.More
 	}
-	require.Equal(t, []storage.FinishedMark{{Ref: ref, Outcome: storage.OutcomeCompleted}}, finished)
+	require.Equal(t, []storage.AppliedMark{{Ref: ref, Outcome: storage.OutcomeCompleted}}, finished)
 }
 
 // A full page of repairs waits for live leases, while a later repair can finish.

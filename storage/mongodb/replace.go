@@ -44,7 +44,7 @@ func (t *tx) supersede(m *message) error {
 	}
 	var pending []core.Replaced
 	for _, old := range older {
-		// A settlement mark decides what becomes of the message, so Finish must apply it first.
+		// A settlement mark decides what becomes of the message, so ApplyMarks must apply it first.
 		if len(pending) == core.MaxReplaced || old.Mark != nil || !t.mayChange(old) {
 			t.more = t.more || len(pending) == core.MaxReplaced || t.full()
 			left = true

@@ -25,7 +25,7 @@ func TestDB4_NewerVersionWaitsForALockedOne(t *testing.T) {
 	q.enqueue(t, 1, version)
 	end(true)
 
-	_, err := q.Finish(t.Context(), storage.FinishParams{Limit: 10})
+	_, err := q.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: 10})
 	require.NoError(t, err)
 	newer := q.claim(t, 1, time.Hour)[0].Message.Ref
 	m, err := q.GetMessage(t.Context(), old, false)

@@ -120,7 +120,7 @@ func (s *Store) sweep(ctx context.Context, id int64, refs []storage.Ref, res *st
 }
 
 // discard deletes messages of a deleted queue, updates their batches, and sets *progress if it
-// deleted any. Sweep and Finish call it too, because they fetch a limited number of messages from all
+// deleted any. Sweep and ApplyMarks call it too, because they fetch a limited number of messages from all
 // queues at once, and a deleted queue's could delay the others until ClearDeleted ran.
 func (s *Store) discard(ctx context.Context, queue int64, refs []storage.Ref, progress *bool) error {
 	var ids []id[int64]

@@ -315,7 +315,7 @@ func stalledWorker(ctx context.Context, store storage.Store, db *sql.DB) error {
 	if done, err := completeInTransaction(ctx, store, db, q.Name, b); err != nil || !done {
 		return unexpected("B completes in a transaction", err, "refused")
 	}
-	if finished, err := store.Finish(ctx, storage.FinishParams{Limit: 10}); err != nil || len(finished.Finished) != 1 {
+	if finished, err := store.ApplyMarks(ctx, storage.ApplyMarksParams{Limit: 10}); err != nil || len(finished.Finished) != 1 {
 		return unexpected("apply B's completion", err, "not found")
 	}
 	if m, err := store.GetMessage(ctx, ref, true); err != nil || m.State != storage.StateCompleted || m.Attempt != 2 {

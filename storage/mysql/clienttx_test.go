@@ -114,7 +114,7 @@ func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
 	}
 }
 
-// Finish applies the settlements that client transactions have committed. It must skip a message
+// ApplyMarks applies the settlements that client transactions have committed. It must skip a message
 // whose ordering key is locked and still process the others (E12).
 func TestE12FinishSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
@@ -139,11 +139,11 @@ func TestE12FinishSkipsLockedKey(t *testing.T) {
 		err = conn.QueryRowContext(ctx, "SELECT 1 FROM ordering_key FORCE INDEX (ordering_key_name) WHERE queue_id = ? AND name = 'a' FOR UPDATE", q.ID).Scan(&n)
 		return n, err
 	})
-	done, err := d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
+	done, err := d.store.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: 10})
 	require.NoError(t, err)
 	require.Len(t, done.Finished, 2)
 	end(true)
-	done, err = d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
+	done, err = d.store.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: 10})
 	require.NoError(t, err)
 	require.Len(t, done.Finished, 1)
 }

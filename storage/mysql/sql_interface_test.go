@@ -205,7 +205,7 @@ func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
 	for i, text := range settlements {
 		require.NoError(t, run(text, wireid.Message(claimed[i].Message.Ref), wireid.Token(claimed[i].Token)), text)
 	}
-	done, err := d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
+	done, err := d.store.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: 10})
 	require.NoError(t, err)
 	require.Len(t, done.Finished, 4)
 

@@ -360,26 +360,26 @@ func (b *batch) visible() storage.Batch {
 	return out
 }
 
-// MarkBatch implements storage.Batches.
-func (s *Store) MarkBatch(ctx context.Context, ref storage.BatchRef, mark storage.BatchMark) (storage.MarkBatchResult, error) {
+// DecideBatch implements storage.Batches.
+func (s *Store) DecideBatch(ctx context.Context, ref storage.BatchRef, decision storage.BatchDecision) (storage.DecideBatchResult, error) {
 	var found []*batch
-	t, err := s.change(ctx, "mark batch", func(t *transaction) []step {
+	t, err := s.change(ctx, "decide batch", func(t *transaction) []step {
 		return append(t.lockBatches(namedKeys{batchKey(ref)}, storage.DefaultCountLimit, &found), after(func() []step {
 			if !isKnown(found) {
 				return t.fail(storage.ErrBatchNotFound)
 			}
-			found[0].Mark(mark, found[0].now)
+			found[0].Decide(decision, found[0].now)
 			return t.storeBatches(found)
 		}))
 	})
 	if err != nil {
-		return storage.MarkBatchResult{}, err
+		return storage.DecideBatchResult{}, err
 	}
-	out := storage.MarkBatchResult{Batch: found[0].visible(), Ready: len(t.ready) > 0, Now: found[0].now}
+	out := storage.DecideBatchResult{Batch: found[0].visible(), Ready: len(t.ready) > 0, Now: found[0].now}
 	if len(t.due) == 0 {
 		return out, nil
 	}
-	// The mark is committed, so a failure to read the effect of the release is not the call's.
+	// The decision is committed, so a failure to read the effect of the release is not the call's.
 	if released, err := s.GetBatch(ctx, ref); err == nil {
 		out.Batch = released
 	}

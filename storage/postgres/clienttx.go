@@ -10,9 +10,9 @@ const (
 	// instead of from a cursor. This finds rows whose transaction ids are below the cursor, such as
 	// rows copied from another database.
 	rescanInterval = 30 * time.Second
-	// clientTxRows is the maximum number of rows that Finish processes in one transaction.
+	// clientTxRows is the maximum number of rows that ApplyMarks processes in one transaction.
 	clientTxRows = 500
-	// clientKeyTimeout limits how long Ingest and Finish wait for an ordering key while they have
+	// clientKeyTimeout limits how long Ingest and ApplyMarks wait for an ordering key while they have
 	// other ordering keys locked. After a timeout, they continue without that key's messages.
 	clientKeyTimeout = 100 * time.Millisecond
 )

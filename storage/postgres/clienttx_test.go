@@ -175,7 +175,7 @@ func TestE12Plans(t *testing.T) {
 	}
 	_, err = holder.Exec(t.Context(), "ROLLBACK")
 	require.NoError(t, err)
-	// Check the plans of the statements that Ingest and Finish run.
+	// Check the plans of the statements that Ingest and ApplyMarks run.
 	d.exec(t, "VACUUM queuebox.incoming")
 	d.exec(t, fillIncoming)
 	const batch = 50

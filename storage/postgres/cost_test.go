@@ -233,7 +233,7 @@ func TestD18ReadyRunsOneStatement(t *testing.T) {
 	require.Equal(t, 1, n)
 }
 
-// The sweep's one statement tells whether SweepKeys, Ingest and Finish have anything to read.
+// The sweep's one statement tells whether SweepKeys, Ingest and ApplyMarks have anything to read.
 func TestD18SweepReportsOtherJobsWithoutWork(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
@@ -248,7 +248,7 @@ func TestD18SweepReportsOtherJobsWithoutWork(t *testing.T) {
 		require.Equal(t, 1, n, when)
 	}
 	finish := func() {
-		_, err := d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
+		_, err := d.store.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: 10})
 		require.NoError(t, err)
 	}
 	requireReport(true, false, "a full scan is due")

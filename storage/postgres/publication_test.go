@@ -35,7 +35,7 @@ func TestD17LogicalReplication(t *testing.T) {
 	held := claim(t, s, q.ID, 1, time.Hour)
 	require.Len(t, held, 1)
 	d.exec(t, statement(t, s, q, storage.TransactionDeadLetter), wireid.Message(held[0].Message.Ref), wireid.Token(held[0].Token), "code", "error")
-	_, err = s.Finish(ctx, storage.FinishParams{Limit: 10})
+	_, err = s.ApplyMarks(ctx, storage.ApplyMarksParams{Limit: 10})
 	require.NoError(t, err)
 	purged, err := storagetest.PurgeMatching(ctx, s, storage.ListMessagesParams{QueueID: q.ID, States: []storage.State{storage.StateDead}})
 	require.NoError(t, err)

@@ -35,7 +35,7 @@ func TestD13SchemasAreIndependent(t *testing.T) {
 	claimed := claim(t, s, q.ID, 1, time.Hour)
 	require.Len(t, claimed, 1)
 	must(s.Explain(ctx, claimed[0].Message.Ref))
-	must(s.Finish(ctx, storage.FinishParams{Limit: 10}))
+	must(s.ApplyMarks(ctx, storage.ApplyMarksParams{Limit: 10}))
 	must(s.Retain(ctx, storage.RetainParams{Limit: 10}))
 	dead := storage.ListMessagesParams{QueueID: q.ID, States: []storage.State{storage.StateDead}}
 	must(storagetest.RedriveMatching(ctx, s, dead))

@@ -82,7 +82,7 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 			require.Equal(t, call.outcome, outcome)
 		}
 	}
-	done, err := d.store.Finish(ctx, storage.FinishParams{Limit: 10})
+	done, err := d.store.ApplyMarks(ctx, storage.ApplyMarksParams{Limit: 10})
 	require.NoError(t, err)
 	require.Len(t, done.Finished, 3)
 

@@ -37,7 +37,7 @@ type shared interface {
 	ListIncoming(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error)
 	CountRefused(ctx context.Context) (map[string]int64, error)
 	ResolveRefused(ctx context.Context, p storage.RefusedParams) (storage.RefusedResult, error)
-	Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error)
+	ApplyMarks(ctx context.Context, p storage.ApplyMarksParams) (storage.ApplyMarksResult, error)
 }
 
 func newShared(r sqlengine.Runner, cfg Config) *sqlengine.Store {

@@ -138,7 +138,7 @@ func TestC11_IdleCallsTakeNoWriteLock(t *testing.T) {
 	require.Empty(t, claim(2))
 	_, err := s.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
-	_, err = s.Finish(t.Context(), storage.FinishParams{Limit: 10})
+	_, err = s.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: 10})
 	require.NoError(t, err)
 	require.Equal(t, writes, s.writer.arrived)
 }

@@ -85,9 +85,9 @@ func (e *env) requireNoBatch(t *testing.T, key string) {
 	require.ErrorIs(t, err, storage.ErrBatchNotFound)
 }
 
-func (e *env) markBatch(t *testing.T, key string, mark storage.BatchMark) storage.MarkBatchResult {
+func (e *env) decideBatch(t *testing.T, key string, mark storage.BatchDecision) storage.DecideBatchResult {
 	t.Helper()
-	res, err := e.store.MarkBatch(t.Context(), e.batch(key), mark)
+	res, err := e.store.DecideBatch(t.Context(), e.batch(key), mark)
 	require.NoError(t, err)
 	e.checkNow(t, res.Now)
 	return res
@@ -310,7 +310,7 @@ func batchesPurged(t *testing.T, e *env) {
 	e.requireHeld(t)
 	e.requireBatch(t, "a", 0, storage.BatchOutcome{Completed: 2, Cancelled: 8})
 
-	res := e.markBatch(t, "a", storage.MarkAccepted)
+	res := e.decideBatch(t, "a", storage.BatchAccepted)
 	require.True(t, res.Ready)
 	require.True(t, res.Batch.Accepted)
 	e.claimCallback(t, callback, 2, 0, 8)
@@ -351,7 +351,7 @@ func batchesHold(t *testing.T, e *env) {
 	refs = e.enqueue(t, member, member, e.message(after("b"), requireSuccess))
 	e.reject(t, refs[0])
 	e.purge(t, 1, filterRefs(refs[0]))
-	e.markBatch(t, "b", storage.MarkAccepted)
+	e.decideBatch(t, "b", storage.BatchAccepted)
 	e.complete(t, e.claimExactly(t, refs[1])[0])
 	e.claimCallback(t, refs[2], 1, 1, 0)
 }
@@ -405,8 +405,8 @@ func batchesUnknown(t *testing.T, e *env) {
 	e.enqueueOne(t, grouped("a"), other.member("a"))
 	e.requireRefusal(t, storage.EnqueueBatchUnknown, e.message(after("a")))
 	e.requireNoBatch(t, "a")
-	for _, mark := range []storage.BatchMark{storage.MarkAccepted, storage.MarkCancelled} {
-		_, err := e.store.MarkBatch(t.Context(), e.batch("a"), mark)
+	for _, mark := range []storage.BatchDecision{storage.BatchAccepted, storage.BatchCancelled} {
+		_, err := e.store.DecideBatch(t.Context(), e.batch("a"), mark)
 		require.ErrorIs(t, err, storage.ErrBatchNotFound)
 	}
 	e.requireNoBatch(t, "a")
@@ -456,7 +456,7 @@ func batchesCancelled(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(e.member("a")), e.message(after("a")))
 	c := e.claimOne(t)
 	for range 2 {
-		b := e.markBatch(t, "a", storage.MarkCancelled).Batch
+		b := e.decideBatch(t, "a", storage.BatchCancelled).Batch
 		require.True(t, b.Cancelled)
 		require.Equal(t, [2]int64{1, 1}, [2]int64{b.Unfinished, b.Callbacks})
 	}
@@ -467,7 +467,7 @@ func batchesCancelled(t *testing.T, e *env) {
 	pending := e.enqueueOne(t, ordered("k"), grouped("g"), delay(time.Second))
 	more, _ := e.completeWith(t, c, e.message(e.member("a"), inherited, grouped("g"), ordered("k")))
 	require.Equal(t, storage.StateCancelled, e.get(t, more[0]).State)
-	e.markBatch(t, "a", storage.MarkAccepted)
+	e.decideBatch(t, "a", storage.BatchAccepted)
 	e.requireHeld(t)
 	e.requireBatch(t, "a", 0, storage.BatchOutcome{Completed: 1, Cancelled: 1})
 	require.Equal(t, storage.StateCancelled, e.cancel(t, refs[1]))
@@ -480,7 +480,7 @@ func batchesCancelledRedrive(t *testing.T, e *env) {
 	e.reject(t, members...)
 	callbacks := e.enqueue(t, e.message(after("a")), e.message(after("b")))
 	e.reject(t, callbacks...)
-	e.markBatch(t, "a", storage.MarkCancelled)
+	e.decideBatch(t, "a", storage.BatchCancelled)
 
 	p := storage.RedriveParams{QueueID: e.queue.ID, Messages: e.seen(t, filterRefs(members[0], callbacks[0], callbacks[1]))}
 	res, err := e.store.Redrive(t.Context(), p)
@@ -544,7 +544,7 @@ func batchesSampled(t *testing.T, e *env) {
 			e.cancel(t, members[0])
 		}
 	}
-	e.markBatch(t, "cancelled", storage.MarkCancelled)
-	e.markBatch(t, "accepted", storage.MarkAccepted)
+	e.decideBatch(t, "cancelled", storage.BatchCancelled)
+	e.decideBatch(t, "accepted", storage.BatchAccepted)
 	require.ElementsMatch(t, want, e.sample(t, 10).Callbacks)
 }

@@ -164,7 +164,7 @@ func batchesRowsInheritCancellation(t *testing.T, e *env) {
 	e.limitGroups(t, 1, 0)
 	e.enqueueOne(t, e.member("a"), idempotent("used", ""))
 	e.complete(t, e.claimOne(t))
-	e.markBatch(t, "a", storage.MarkCancelled)
+	e.decideBatch(t, "a", storage.BatchCancelled)
 
 	// They take no slot and hold no key.
 	pending := e.enqueueOne(t, ordered("k"), grouped("g"), delay(time.Second))
@@ -295,7 +295,7 @@ func batchesMissingHome(t *testing.T, e *env) {
 
 func batchesCancelledRows(t *testing.T, e *env) {
 	references := e.commitRows(t, e.row("", "member", e.member("a")), e.row("", "callback", after("a")))
-	b := e.markBatch(t, "a", storage.MarkCancelled).Batch
+	b := e.decideBatch(t, "a", storage.BatchCancelled).Batch
 	require.True(t, b.Cancelled)
 	require.EqualValues(t, 1, b.Unfinished)
 	e.ingest(t)

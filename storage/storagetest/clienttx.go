@@ -200,12 +200,12 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	}
 }
 
-// finishMarks applies the settlements that client transactions recorded, by calling Finish until no
+// finishMarks applies the settlements that client transactions recorded, by calling ApplyMarks until no
 // work remains. It merges the results, keeping only the test queue's messages in sum.Finished.
-func (e *env) finishMarks(t *testing.T) (sum storage.FinishResult) {
+func (e *env) finishMarks(t *testing.T) (sum storage.ApplyMarksResult) {
 	t.Helper()
 	for {
-		res, err := e.store.Finish(t.Context(), storage.FinishParams{Limit: 100})
+		res, err := e.store.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: 100})
 		require.NoError(t, err, "finish")
 		e.checkNow(t, res.Now)
 		for _, f := range res.Finished {

@@ -291,7 +291,7 @@ func (l *clientTxLoad) serve(store storage.Store, stop *atomic.Bool) {
 	for !stop.Load() {
 		ctx := l.t.Context()
 		_, _ = store.Ingest(ctx, IngestPage(20))
-		_, _ = store.Finish(ctx, storage.FinishParams{Limit: 10})
+		_, _ = store.ApplyMarks(ctx, storage.ApplyMarksParams{Limit: 10})
 		res, err := store.Sweep(ctx, storage.SweepParams{After: after, Limit: 200})
 		if err == nil {
 			after = res.Next
@@ -332,7 +332,7 @@ func (l *clientTxLoad) drain() {
 	for time.Now().Before(deadline) {
 		ctx := l.t.Context()
 		_, _ = l.store.Ingest(ctx, IngestPage(1000))
-		_, _ = l.store.Finish(ctx, storage.FinishParams{Limit: 1000})
+		_, _ = l.store.ApplyMarks(ctx, storage.ApplyMarksParams{Limit: 1000})
 		l.sweepAll(l.t, 1000)
 		_, _ = l.store.SweepKeys(ctx, storage.SweepKeysParams{Limit: 1000})
 		res, err := l.store.Claim(ctx, storage.ClaimParams{QueueID: l.queue.ID, Calls: []storage.ClaimCall{call("drain", 200, lease)}})

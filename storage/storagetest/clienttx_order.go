@@ -51,7 +51,7 @@ func clientTxOrder(t *testing.T, e *env) {
 	require.Equal(t, want, got)
 }
 
-// clientTxKeyAdvances settles the first message of an ordering key in a client transaction. Finish
+// clientTxKeyAdvances settles the first message of an ordering key in a client transaction. ApplyMarks
 // must then make the key's next message claimable, unless the first message is to be retried (O6).
 func clientTxKeyAdvances(t *testing.T, e *env) {
 	refs := e.enqueue(t, e.message(ordered("key")), e.message(ordered("key")), e.message(ordered("key")))
@@ -103,7 +103,7 @@ func clientTxBlocks(t *testing.T, e *env) {
 	e.requireEmptyClaim(t)
 }
 
-// clientTxLateCommit checks that Ingest and Finish find the rows of a transaction that commits
+// clientTxLateCommit checks that Ingest and ApplyMarks find the rows of a transaction that commits
 // late. They must do so even if they have already processed rows from newer transactions.
 func clientTxLateCommit(t *testing.T, e *env) {
 	e.enqueueN(t, 12)
@@ -123,7 +123,7 @@ func clientTxLateCommit(t *testing.T, e *env) {
 		require.Equal(t, 1, e.ingest(t).Inserted)
 		require.Len(t, e.finishMarks(t).Finished, 1)
 	}
-	// Call Ingest and Finish with nothing to process, because even those calls may advance the
+	// Call Ingest and ApplyMarks with nothing to process, because even those calls may advance the
 	// cursor at which the backend's next scan starts.
 	for range 3 {
 		require.Zero(t, e.ingest(t).Inserted)

@@ -80,7 +80,7 @@ func clientTxSettle(t *testing.T, e *env, level string) {
 				require.Empty(t, e.claimN(t, 10), "a settling message is not claimable")
 			})
 			done := e.finishMarks(t)
-			require.Equal(t, []storage.FinishedMark{{Ref: mine.Message.Ref, Outcome: act.outcome, DeadReason: wantResult.DeadReason}}, done.Finished)
+			require.Equal(t, []storage.AppliedMark{{Ref: mine.Message.Ref, Outcome: act.outcome, DeadReason: wantResult.DeadReason}}, done.Finished)
 			require.Empty(t, e.finishMarks(t).Finished, "once")
 			check("after it is finished")
 			if act.action == storage.ActionRetry {
@@ -355,7 +355,7 @@ func clientTxOutcome(t *testing.T, e *env) {
 			wrong.Token[0] ^= 1
 			require.Nil(t, e.readOutcome(t, wrong), "by token")
 			e.finishMarks(t)
-			require.Equal(t, row, e.readOutcome(t, c), "after Finish")
+			require.Equal(t, row, e.readOutcome(t, c), "after ApplyMarks")
 			continue
 		}
 		require.Equal(t, storage.ItemApplied, e.settle(t, want)[0].Status)
@@ -419,9 +419,9 @@ func clientTxRetryDelay(t *testing.T, e *env) {
 	c := e.claimOne(t)
 	e.commitMark(t, retry(c, false, 0))
 	sameTime(t, e.now.Add(time.Second), e.settle(t, settlement(c, storage.ActionRetry))[0].AvailableTime, "the policy, first attempt")
-	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "ready time before Finish")
+	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "ready time before ApplyMarks")
 	e.finishMarks(t)
-	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "ready time after Finish")
+	sameTime(t, e.now.Add(time.Second), e.get(t, c.Message.Ref).ReadyTime, "ready time after ApplyMarks")
 	e.requireEmptyClaim(t)
 	e.advance(t, time.Second)
 	c = e.claimOne(t)
@@ -435,7 +435,7 @@ func clientTxRetryDelay(t *testing.T, e *env) {
 	c = e.claimOne(t)
 	e.commitMark(t, retry(c, true, 250*time.Millisecond))
 	// The retry delay starts when the client transaction records the retry. If the delay elapses
-	// before Finish runs, Finish sets the ready time to the current time.
+	// before ApplyMarks runs, ApplyMarks sets the ready time to the current time.
 	at := e.now
 	e.advance(t, time.Minute)
 	done := e.finishMarks(t)
@@ -489,7 +489,7 @@ func clientTxFinishedOnce(t *testing.T, e *env) {
 	for _, store := range []storage.Store{e.store, e.replica, e.store, e.replica} {
 		wg.Go(func() {
 			for range 20 {
-				res, err := store.Finish(t.Context(), storage.FinishParams{Limit: 7})
+				res, err := store.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: 7})
 				if err != nil {
 					continue
 				}
@@ -522,7 +522,7 @@ func clientTxFinishLocked(t *testing.T, e *env) {
 	}
 	release := e.in.LockRow(t, claimed[1].Message.Ref, LockOnly)
 	require.Len(t, e.finishMarks(t).Finished, 2, "the others are finished")
-	require.Equal(t, storage.StateCompleted, e.get(t, claimed[1].Message.Ref).State, "the outcome is visible before Finish")
+	require.Equal(t, storage.StateCompleted, e.get(t, claimed[1].Message.Ref).State, "the outcome is visible before ApplyMarks")
 	release()
 	require.Equal(t, claimed[1].Message.Ref, e.finishMarks(t).Finished[0].Ref)
 }

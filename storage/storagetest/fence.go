@@ -328,7 +328,7 @@ func fenceSettling(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Empty(t, again.Messages, "a marked claim is no longer held")
 	require.Equal(t, row, e.liveRow(t, ref))
-	require.Equal(t, storage.StateCompleted, e.get(t, ref).State, "the outcome is visible before Finish")
+	require.Equal(t, storage.StateCompleted, e.get(t, ref).State, "the outcome is visible before ApplyMarks")
 }
 
 func requireFenced(t *testing.T, e *env, w fencedWrite, s invalidClaim) {

@@ -478,8 +478,8 @@ func (m *keysModel) mark() {
 		m.idle = true
 		return
 	}
-	mark := rapid.SampledFrom([]storage.BatchMark{storage.MarkAccepted, storage.MarkCancelled}).Draw(m.rt, "mark")
-	m.on(m.queueOf(b.ref.QueueID)).markBatch(m.t, b.ref.Key, mark)
-	b.accepted = b.accepted || mark == storage.MarkAccepted
-	b.cancelled = b.cancelled || mark == storage.MarkCancelled
+	mark := rapid.SampledFrom([]storage.BatchDecision{storage.BatchAccepted, storage.BatchCancelled}).Draw(m.rt, "mark")
+	m.on(m.queueOf(b.ref.QueueID)).decideBatch(m.t, b.ref.Key, mark)
+	b.accepted = b.accepted || mark == storage.BatchAccepted
+	b.cancelled = b.cancelled || mark == storage.BatchCancelled
 }

@@ -99,7 +99,7 @@ func markOutcomes(t *testing.T, e *env) {
 		forEachAttempt(t, e, func(e *env, c storage.Claimed, a core.Attempt) (storage.Outcome, storage.DeadReason) {
 			outcome, reason := core.Decide(action, a)
 			require.Equal(t, []string{outcomeText(outcome), reasons[reason]}, e.commitMark(t, settlement(c, action))[:2], "action %d, %+v", action, a)
-			require.Equal(t, []storage.FinishedMark{{Ref: c.Message.Ref, Outcome: outcome, DeadReason: reason}}, e.finishMarks(t).Finished)
+			require.Equal(t, []storage.AppliedMark{{Ref: c.Message.Ref, Outcome: outcome, DeadReason: reason}}, e.finishMarks(t).Finished)
 			return outcome, reason
 		})
 	}

@@ -132,7 +132,7 @@ func stageOf(op storeop.Op) stage {
 		return stageMessages
 	case storeop.Cancel:
 		return stageMaintenance
-	case storeop.GetBatch, storeop.MarkBatch:
+	case storeop.GetBatch, storeop.DecideBatch:
 		return stageOperator
 	default:
 	}

@@ -93,14 +93,14 @@ func turnsFinish(t *testing.T, e *env) {
 	ref := small.enqueueOne(t)
 	e.markCompleted(t, e.claimN(t, turnFlood)...)
 	small.markCompleted(t, small.claimOne(t))
-	var finished []storage.FinishedMark
+	var finished []storage.AppliedMark
 	for range 3 { // the oldest marks, and then a page for each queue
-		res, err := e.store.Finish(t.Context(), storage.FinishParams{Limit: turnPage})
+		res, err := e.store.ApplyMarks(t.Context(), storage.ApplyMarksParams{Limit: turnPage})
 		require.NoError(t, err)
 		require.True(t, res.More)
 		finished = append(finished, res.Finished...)
 	}
-	require.True(t, slices.ContainsFunc(finished, func(f storage.FinishedMark) bool { return f.Ref == ref }))
+	require.True(t, slices.ContainsFunc(finished, func(f storage.AppliedMark) bool { return f.Ref == ref }))
 	require.Len(t, e.finishMarks(t).Finished, turnFlood+1-len(finished))
 }
 

@@ -22,7 +22,7 @@ func storeOf(t *testing.T, db *Database) storage.Store {
 	return s
 }
 
-// seedMaintenanceWork creates a queue with rows for Retain, Sweep, Ingest and Finish to process.
+// seedMaintenanceWork creates a queue with rows for Retain, Sweep, Ingest and ApplyMarks to process.
 func seedMaintenanceWork(t *testing.T, db *Database, s storage.Store, name string) (queueID int64) {
 	t.Helper()
 	ctx, conn := t.Context(), openAsClient(t, db)

@@ -39,7 +39,7 @@ func (a *Admin) ReleaseBatch(ctx context.Context, c access.Caller, queue, key st
 	if err != nil {
 		return b, err
 	}
-	b, err = a.markBatch(ctx, c, &ref, storage.MarkAccepted)
+	b, err = a.decideBatch(ctx, c, &ref, storage.BatchAccepted)
 	if err == nil && b.Cancelled {
 		err = api.Errorf(api.ReasonBatchClosed, "the batch was cancelled, so it releases no callback")
 	}
@@ -61,9 +61,9 @@ func (a *Admin) findBatch(ctx context.Context, c access.Caller, v *api.Validator
 	return storage.BatchRef{QueueID: q.ID, Queue: queue, Key: key}, err
 }
 
-// markBatch records a decision about a batch. If the members await ingestion and their home queue
-// does not exist yet, markBatch creates it and completes ref.
-func (a *Admin) markBatch(ctx context.Context, c access.Caller, ref *storage.BatchRef, mark storage.BatchMark) (storage.Batch, error) {
+// decideBatch records a decision about a batch. If the members await ingestion and their home queue
+// does not exist yet, decideBatch creates it and completes ref.
+func (a *Admin) decideBatch(ctx context.Context, c access.Caller, ref *storage.BatchRef, decision storage.BatchDecision) (storage.Batch, error) {
 	if ref.QueueID == 0 {
 		if _, err := a.broker.ReadBatch(ctx, *ref); err != nil {
 			return storage.Batch{}, err
@@ -77,7 +77,7 @@ func (a *Admin) markBatch(ctx context.Context, c access.Caller, ref *storage.Bat
 	call, cancel := a.db.Statement(ctx)
 	defer cancel()
 	began := a.now()
-	res, err := a.db.MarkBatch(call, *ref, mark)
+	res, err := a.db.DecideBatch(call, *ref, decision)
 	if res.Ready {
 		a.broker.Announce(ref.QueueID, began, res.Now)
 	}
@@ -108,7 +108,7 @@ func (a *Admin) CancelBatch(ctx context.Context, c access.Caller, queue, key, re
 		return res, err
 	}
 	// From here on the batch gains no pending member, so one pass over its queues finds them all.
-	if res.Batch, err = a.markBatch(ctx, c, &bc.ref, storage.MarkCancelled); err != nil {
+	if res.Batch, err = a.decideBatch(ctx, c, &bc.ref, storage.BatchCancelled); err != nil {
 		return res, err
 	}
 	steps, skipped, err := bc.plan(ctx, &res.Batch)

@@ -119,7 +119,7 @@ func (b *Broker) newDispatcher() *dispatch.Dispatcher {
 		OnClaimed:        b.recorder.Claimed,
 		OnRequeued:       b.recorder.Requeued,
 		OnIncoming:       func() { b.Jobs.WakeIngest() },
-		OnMarked:         func() { b.Jobs.WakeFinish() },
+		OnMarked:         func() { b.Jobs.WakeApplyMarks() },
 		BeforeClaim:      b.cfg.BeforeClaim,
 		Allowance:        b.access.WaiterAllowance,
 		Refused:          b.access.OverShare,

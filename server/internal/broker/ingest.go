@@ -114,7 +114,7 @@ func (b *Broker) ingestReference(ctx context.Context, queue, key string) (refuse
 
 // afterClientSettlements records the settlements of client transactions, and stops tracking their
 // leases.
-func (b *Broker) afterClientSettlements(ctx context.Context, marks []storage.FinishedMark) {
+func (b *Broker) afterClientSettlements(ctx context.Context, marks []storage.AppliedMark) {
 	b.recorder.Finished(ctx, marks)
 	for _, m := range marks {
 		b.forgetLeases(m.Ref)

@@ -108,7 +108,7 @@ func TestExplainSuggestsNoCommandThatWouldDecideForTheOwner(t *testing.T) {
 		// A cancellation was interrupted after its first step.
 		q, err := s.Store.GetQueue(t.Context(), "q")
 		require.NoError(t, err)
-		_, err = s.Store.MarkBatch(t.Context(), storage.BatchRef{QueueID: q.ID, Queue: "q", Key: "b"}, storage.MarkCancelled)
+		_, err = s.Store.DecideBatch(t.Context(), storage.BatchRef{QueueID: q.ID, Queue: "q", Key: "b"}, storage.BatchCancelled)
 		require.NoError(t, err)
 		require.Regexp(t, `^held by batch "b", which was cancelled .*batch cancel q b`, s.blockers(id)[0])
 	})

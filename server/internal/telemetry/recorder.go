@@ -244,7 +244,7 @@ func (q Queue) died(reason storage.DeadReason, n int64) {
 func (q Queue) cancelled(n int64) { q.cfg.History.Add(q.id, history.Point{Adjusted: -n}) }
 
 // Finished records the settlements that client transactions made.
-func (r *Recorder) Finished(ctx context.Context, marks []storage.FinishedMark) {
+func (r *Recorder) Finished(ctx context.Context, marks []storage.AppliedMark) {
 	var q Queue
 	for _, m := range marks {
 		q = r.lookUp(ctx, m.Ref.QueueID, q)

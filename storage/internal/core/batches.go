@@ -202,10 +202,10 @@ func (b *Batch) Apply(c *BatchChange, now time.Time) {
 	b.schedule(now)
 }
 
-// Mark implements [storage.Batches.MarkBatch] for a locked record.
-func (b *Batch) Mark(mark storage.BatchMark, now time.Time) {
-	b.Cancelled = b.Cancelled || mark == storage.MarkCancelled
-	b.Accepted = b.Accepted || mark == storage.MarkAccepted
+// Decide implements [storage.Batches.DecideBatch] for a locked record.
+func (b *Batch) Decide(decision storage.BatchDecision, now time.Time) {
+	b.Cancelled = b.Cancelled || decision == storage.BatchCancelled
+	b.Accepted = b.Accepted || decision == storage.BatchAccepted
 	b.Apply(&BatchChange{}, now)
 }
 

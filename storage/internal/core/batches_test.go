@@ -195,11 +195,11 @@ func TestF1_F2_F8_BatchKeepsItsCountsAndItsWakeTime(t *testing.T) {
 			"callback": func(t *rapid.T) {
 				s.insert(storage.NewMessage{AfterBatch: testBatch().Key, RequireSuccess: rapid.Bool().Draw(t, "strict")})
 			},
-			"mark": func(t *rapid.T) {
+			"decision": func(t *rapid.T) {
 				if s.record == nil || rapid.IntRange(0, 4).Draw(t, "rarely") < 4 {
-					t.Skip("no mark")
+					t.Skip("no decision")
 				}
-				s.record.Mark(rapid.SampledFrom([]storage.BatchMark{storage.MarkAccepted, storage.MarkCancelled}).Draw(t, "mark"), s.now)
+				s.record.Decide(rapid.SampledFrom([]storage.BatchDecision{storage.BatchAccepted, storage.BatchCancelled}).Draw(t, "decision"), s.now)
 			},
 			"commit row":       func(*rapid.T) { s.incoming = max(s.incoming, 1) },
 			"advance":          func(*rapid.T) { s.now = s.now.Add(storage.BatchRetention / 2) },

@@ -87,7 +87,7 @@ func stopsJob(err error) bool {
 	return err != nil && !confined
 }
 
-// Marks holds the operations of a backend from which [Marks.Finish] is built. M is a settlement
+// Marks holds the operations of a backend from which [Marks.ApplyInTurns] is built. M is a settlement
 // mark.
 type Marks[M any] struct {
 	// List returns up to limit committed marks. It must not wait for a lock.
@@ -97,8 +97,8 @@ type Marks[M any] struct {
 	Apply func([]M) (int, error)
 }
 
-// Finish implements [storage.ClientTx.Finish], and returns the value of FinishResult.More.
-func (m Marks[M]) Finish(ctx context.Context, turns *Turns[int64], limit int) (more bool, err error) {
+// ApplyInTurns implements [storage.ClientTx.ApplyMarks], and returns the value of ApplyMarksResult.More.
+func (m Marks[M]) ApplyInTurns(ctx context.Context, turns *Turns[int64], limit int) (more bool, err error) {
 	limit = max(limit, 1)
 	l := line[int64, M]{
 		limit: limit,

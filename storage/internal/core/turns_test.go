@@ -64,7 +64,7 @@ func TestD19StuckMarksTakeNoOtherQueuesTurn(t *testing.T) {
 	}
 	var turns Turns[int64]
 	for _, want := range []bool{true, true, false} {
-		more, err := marks.Finish(t.Context(), &turns, page)
+		more, err := marks.ApplyInTurns(t.Context(), &turns, page)
 		require.ErrorIs(t, err, storage.ErrRefused)
 		require.Equal(t, want, more)
 	}

@@ -296,28 +296,28 @@ func (r batchRecords) public(key core.Key) storage.Batch {
 	return r[key].Batch
 }
 
-// MarkBatch implements storage.Batches.
-func (s *Store) MarkBatch(ctx context.Context, ref storage.BatchRef, mark storage.BatchMark) (out storage.MarkBatchResult, err error) {
+// DecideBatch implements storage.Batches.
+func (s *Store) DecideBatch(ctx context.Context, ref storage.BatchRef, decision storage.BatchDecision) (out storage.DecideBatchResult, err error) {
 	key := batchKey(ref)
-	ready, err := s.change(ctx, "mark batch", TxShort, func(c *session) (txAction, error) {
+	ready, err := s.change(ctx, "decide batch", TxShort, func(c *session) (txAction, error) {
 		b, incoming, now, err := c.lockKnownBatch(ctx, key)
 		if err != nil {
 			return rollback, err
 		}
-		b.Mark(mark, now)
+		b.Decide(decision, now)
 		if b.Due() {
 			c.due = append(c.due, key)
 		}
-		out = storage.MarkBatchResult{Batch: b.Batch, Now: now}
+		out = storage.DecideBatchResult{Batch: b.Batch, Now: now}
 		out.Batch.Unfinished += incoming
 		return commit, c.saveBatches(ctx, batchRecords{key: b})
 	})
 	if err != nil {
-		return storage.MarkBatchResult{}, err
+		return storage.DecideBatchResult{}, err
 	}
 	out.Ready = len(ready) > 0
-	if out.Batch.Callbacks > 0 && mark == storage.MarkAccepted {
-		// The mark has committed, so a failure to read the released callbacks' record is no error.
+	if out.Batch.Callbacks > 0 && decision == storage.BatchAccepted {
+		// The decision has committed, so a failure to read the released callbacks' record is no error.
 		if current, err := s.GetBatch(ctx, ref); err == nil {
 			out.Batch = current
 		}

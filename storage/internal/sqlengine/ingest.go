@@ -19,7 +19,7 @@ const (
 	qIngestReused  statement = "ingest_reused"
 )
 
-// clientTxRows limits the rows that one transaction of Finish processes.
+// clientTxRows limits the rows that one transaction of ApplyMarks processes.
 const clientTxRows = 200
 
 // Ingest implements storage.ClientTx.

@@ -91,7 +91,7 @@ type slot struct {
 	number int32
 	id     int64
 	// active is set while the slot's message is leased. If a client transaction settles the
-	// message, the slot stays active until Store.Finish processes the settlement.
+	// message, the slot stays active until Store.ApplyMarks processes the settlement.
 	active bool
 }
 

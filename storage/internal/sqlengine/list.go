@@ -65,7 +65,7 @@ func listSources(statuses core.StatusSet, oldestFirst bool) []listSource {
 	switch {
 	case !statuses.HasState(storage.StatePending, storage.StateProcessing):
 		// The message table holds a finished message only if a client transaction has settled it and
-		// Finish has not yet moved it (E12).
+		// ApplyMarks has not yet moved it (E12).
 		live.ids = qIDsMarked
 	case statuses.Has(storage.StatusDead):
 		sources = append(sources, dead) // a redrive moves messages back

@@ -80,7 +80,7 @@ func (s *liveScanner) scan(rows Row) (storage.Claimed, error) {
 }
 
 // scanVisible scans a row of the message table as clients should see it. A message that a client
-// transaction has settled appears settled, even before [Store.Finish] has processed the settlement
+// transaction has settled appears settled, even before [Store.ApplyMarks] has processed the settlement
 // (E12). The row holds the message_columns SQL fragment, the payload, the mark_columns fragment and
 // the is_blocked fragment.
 func (c *session) scanVisible(rows Row) (storage.Message, error) {

@@ -73,7 +73,7 @@ const (
 	Unfinished     = storeop.Unfinished
 	Ingest         = storeop.Ingest
 	CountRefused   = storeop.CountRefused
-	Finish         = storeop.Finish
+	ApplyMarks     = storeop.ApplyMarks
 )
 
 // Fault describes how a call fails. The zero Fault has no effect.

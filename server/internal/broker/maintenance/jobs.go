@@ -49,7 +49,7 @@ func (r *Runner) jobs() []job {
 		r.retention(),
 		{name: "backend", timeout: backendTimeout, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
-		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
+		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeApplyMarks},
 		{name: "workers", timeout: timeout, step: r.reportWorkers},
 		deleted,
 	}
@@ -225,7 +225,7 @@ func (r *Runner) ingest(ctx context.Context) (found int, more bool, err error) {
 // finish applies the settlements that applications recorded on message rows in their own database
 // transactions (E12).
 func (r *Runner) finish(ctx context.Context) (found int, more bool, err error) {
-	res, err := r.cfg.Store.Finish(ctx, storage.FinishParams{Limit: clientTxPageSize})
+	res, err := r.cfg.Store.ApplyMarks(ctx, storage.ApplyMarksParams{Limit: clientTxPageSize})
 	r.cfg.Finished(ctx, res.Finished)
 	for _, q := range res.Ready {
 		r.cfg.Waker.ReadyAt(q.QueueID, q.ReadyTime, res.Now)

@@ -25,7 +25,7 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 		Prune:         func(context.Context) error { return nil },
 		ReportWorkers: func(context.Context) error { return nil },
 		Swept:         func(context.Context, []storage.SweptMessage) {},
-		Finished:      func(context.Context, []storage.FinishedMark) {},
+		Finished:      func(context.Context, []storage.AppliedMark) {},
 		Ingest:        ingest,
 		Jitter:        func() float64 { return jitter },
 	})
@@ -70,6 +70,6 @@ func (idleStore) Ingest(context.Context, storage.IngestParams) (storage.IngestRe
 	return storage.IngestResult{}, nil
 }
 
-func (idleStore) Finish(context.Context, storage.FinishParams) (storage.FinishResult, error) {
-	return storage.FinishResult{}, nil
+func (idleStore) ApplyMarks(context.Context, storage.ApplyMarksParams) (storage.ApplyMarksResult, error) {
+	return storage.ApplyMarksResult{}, nil
 }

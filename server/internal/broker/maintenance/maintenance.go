@@ -31,7 +31,7 @@ const (
 // Store is the part of a backend that the jobs use.
 type Store interface {
 	storage.Maintenance
-	Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error)
+	ApplyMarks(ctx context.Context, p storage.ApplyMarksParams) (storage.ApplyMarksResult, error)
 }
 
 // Waker wakes waiting Claim calls when a job makes messages claimable. The dispatcher implements
@@ -46,9 +46,9 @@ type Config struct {
 	Store Store
 	Waker Waker
 	// Swept receives the messages that Store.Sweep changed. Finished receives
-	// the messages that Store.Finish settled. The lists may be empty.
+	// the messages that Store.ApplyMarks settled. The lists may be empty.
 	Swept    func(context.Context, []storage.SweptMessage)
-	Finished func(context.Context, []storage.FinishedMark)
+	Finished func(context.Context, []storage.AppliedMark)
 	// Ingest creates messages from the selected rows that client transactions have committed.
 	Ingest func(context.Context, storage.IncomingFilter) (storage.IngestResult, error)
 	// QueueName returns a queue's name and the label that represents it in metrics.
@@ -68,10 +68,10 @@ type Config struct {
 
 // Runner runs the jobs of one replica.
 type Runner struct {
-	cfg                    Config
-	wakeIngest, wakeFinish chan struct{}
-	wakeDeleted            chan struct{}
-	keysAlarm, sweepAlarm  *alarm
+	cfg                        Config
+	wakeIngest, wakeApplyMarks chan struct{}
+	wakeDeleted                chan struct{}
+	keysAlarm, sweepAlarm      *alarm
 	// turn is held by the job whose first step is running. See [Runner.takeTurn].
 	turn chan struct{}
 	// added holds the jobs of other packages.
@@ -107,7 +107,7 @@ func New(cfg Config) *Runner {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
 	r := &Runner{
-		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeFinish: make(chan struct{}, 1), wakeDeleted: make(chan struct{}, 1),
+		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeApplyMarks: make(chan struct{}, 1), wakeDeleted: make(chan struct{}, 1),
 		turn:         make(chan struct{}, 1),
 		clockSetBack: make(chan struct{}, 1),
 		keysAlarm:    newAlarm(keysGap, cfg.Now),
@@ -148,8 +148,8 @@ func (r *Runner) SetIdlePause(d time.Duration) { r.idlePause = d }
 // transactions of applications). It does not block.
 func (r *Runner) WakeIngest() { signal(r.wakeIngest) }
 
-// WakeFinish wakes the job that processes their settlements. It does not block.
-func (r *Runner) WakeFinish() { signal(r.wakeFinish) }
+// WakeApplyMarks wakes the job that processes their settlements. It does not block.
+func (r *Runner) WakeApplyMarks() { signal(r.wakeApplyMarks) }
 
 // WakeDeleted wakes the job that removes the rows of deleted queues. It does not block.
 func (r *Runner) WakeDeleted() { signal(r.wakeDeleted) }

@@ -71,9 +71,9 @@ func TestD18SweepReplacesEmptyPolls(t *testing.T) {
 		require.Equal(t, map[storeop.Op]int{storeop.Sweep: 71, storeop.CorrectTimes: 1, storeop.Retain: 2, storeop.Maintain: 1, storeop.ClearDeleted: 1}, s.during(time.Minute))
 
 		r.WakeIngest()
-		r.WakeFinish()
-		require.Subset(t, s.during(0), map[storeop.Op]int{storeop.Ingest: 1, storeop.Finish: 1})
-		require.Subset(t, s.during(time.Second), map[storeop.Op]int{storeop.Ingest: 4, storeop.Finish: 4}, "polls that follow a notification")
+		r.WakeApplyMarks()
+		require.Subset(t, s.during(0), map[storeop.Op]int{storeop.Ingest: 1, storeop.ApplyMarks: 1})
+		require.Subset(t, s.during(time.Second), map[storeop.Op]int{storeop.Ingest: 4, storeop.ApplyMarks: 4}, "polls that follow a notification")
 	})
 }
 
@@ -85,8 +85,8 @@ func TestE12PostponedJobsPollOnTime(t *testing.T) {
 		want   map[storeop.Op]int
 	}{
 		"keys":         {storage.SweepResult{NoClientTx: true}, nil, map[storeop.Op]int{storeop.Sweep: 1, storeop.SweepKeys: 1}},
-		"rows":         {storage.SweepResult{NoKeys: true}, nil, map[storeop.Op]int{storeop.Sweep: 1, storeop.Ingest: 1, storeop.Finish: 1}},
-		"failed sweep": {storage.SweepResult{}, storage.ErrLocked, map[storeop.Op]int{storeop.Sweep: 1, storeop.SweepKeys: 1, storeop.Ingest: 1, storeop.Finish: 1}},
+		"rows":         {storage.SweepResult{NoKeys: true}, nil, map[storeop.Op]int{storeop.Sweep: 1, storeop.Ingest: 1, storeop.ApplyMarks: 1}},
+		"failed sweep": {storage.SweepResult{}, storage.ErrLocked, map[storeop.Op]int{storeop.Sweep: 1, storeop.SweepKeys: 1, storeop.Ingest: 1, storeop.ApplyMarks: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -207,7 +207,7 @@ func (x *exercise) batches(ctx context.Context, q storage.Queue) {
 	x.redrive(ctx, q)
 	x.settle(ctx, x.claim(ctx, x.now, q, 1)[0], storage.ActionComplete)
 	x.do(x.now.GetBatch(ctx, ref))
-	x.do(x.now.MarkBatch(ctx, ref, storage.MarkAccepted))
+	x.do(x.now.DecideBatch(ctx, ref, storage.BatchAccepted))
 	_, err := x.now.GetBatch(ctx, storage.BatchRef{Queue: "unknown", Key: ref.Key})
 	if !errors.Is(err, storage.ErrBatchNotFound) {
 		x.check(err)
@@ -285,7 +285,7 @@ func (x *exercise) marks(ctx context.Context, q storage.Queue) {
 	}
 	x.expect("dead messages", len(x.list(ctx, q, storage.StateDead)), 1)
 	for range 4 {
-		x.do(x.now.Finish(ctx, storage.FinishParams{Limit: 1}))
+		x.do(x.now.ApplyMarks(ctx, storage.ApplyMarksParams{Limit: 1}))
 	}
 }
 

@@ -26,7 +26,7 @@ func TestE12FinishSkipsLockedKey(t *testing.T) {
 	s.exec(t, "BEGIN")
 	s.run(t, "lock_keys_by_name", []int64{q.ID}, []string{"a"})
 	finished := func() (refs []storage.Ref) {
-		r, err := d.store.(storage.ClientTx).Finish(context.WithoutCancel(t.Context()), storage.FinishParams{Limit: 100})
+		r, err := d.store.(storage.ClientTx).ApplyMarks(context.WithoutCancel(t.Context()), storage.ApplyMarksParams{Limit: 100})
 		require.NoError(t, err)
 		for _, f := range r.Finished {
 			refs = append(refs, f.Ref)

@@ -24,7 +24,7 @@ const (
 )
 
 // mark is a settlement mark: a row of the table named "marked". A client transaction inserts one
-// when it settles a message, that is, records the outcome of an attempt. Finish later applies the
+// when it settles a message, that is, records the outcome of an attempt. ApplyMarks later applies the
 // outcome and deletes the mark.
 type mark struct {
 	seq     int64
@@ -33,22 +33,22 @@ type mark struct {
 	key     sql.NullInt64
 }
 
-// Finish implements storage.ClientTx. It scans the marked table, without locking, for messages
+// ApplyMarks implements storage.ClientTx. It scans the marked table, without locking, for messages
 // whose outcome a client transaction has recorded. It then applies those outcomes in small
 // transactions.
-func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (out storage.FinishResult, err error) {
+func (s *Store) ApplyMarks(ctx context.Context, p storage.ApplyMarksParams) (out storage.ApplyMarksResult, err error) {
 	marks := core.Marks[mark]{
 		List:    func(turn core.Turn[int64], limit int) ([]mark, error) { return s.scanMarks(ctx, turn, limit, &out) },
 		QueueID: func(m mark) int64 { return m.queueID },
 		Apply:   func(marks []mark) (int, error) { return s.applyMarks(ctx, marks, &out) },
 	}
-	more, err := marks.Finish(ctx, &s.finishTurns, p.Limit)
+	more, err := marks.ApplyInTurns(ctx, &s.finishTurns, p.Limit)
 	out.More = more
 	return out, err
 }
 
 // scanMarks implements core.Marks.List, and sets out.Now.
-func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int, out *storage.FinishResult) (marks []mark, err error) {
+func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int, out *storage.ApplyMarksResult) (marks []mark, err error) {
 	var from int64
 	if !turn.ByQueue {
 		s.advanceCursor(ctx, "finish", s.markedCursor, qMarkFirst)
@@ -83,7 +83,7 @@ func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int,
 }
 
 // applyMarks implements core.Marks.Apply.
-func (s *Store) applyMarks(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, _ error) {
+func (s *Store) applyMarks(ctx context.Context, marks []mark, out *storage.ApplyMarksResult) (done int, _ error) {
 	for chunk := range slices.Chunk(marks, clientTxRows) {
 		n, err := s.finishBatch(ctx, chunk, out)
 		done += n
@@ -97,7 +97,7 @@ func (s *Store) applyMarks(ctx context.Context, marks []mark, out *storage.Finis
 // finishBatch applies the outcomes that client transactions have recorded for the messages listed
 // in marks. It returns the number of rows that it deleted from the marked table. If a message's
 // ordering key is locked, finishBatch retries that message a few times.
-func (s *Store) finishBatch(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, err error) {
+func (s *Store) finishBatch(ctx context.Context, marks []mark, out *storage.ApplyMarksResult) (done int, err error) {
 	for range keyRetry().Attempts(ctx) {
 		var n int
 		n, marks, err = s.finishOnce(ctx, marks, out)
@@ -128,10 +128,10 @@ func (m *markedMessage) ref() storage.Ref {
 // finishOnce processes rows of the marked table (see [mark]) in one transaction. It returns the
 // number of rows deleted, and the rows that it skipped because their messages' ordering keys were
 // locked.
-func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, busy []mark, err error) {
-	var res storage.FinishResult
+func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.ApplyMarksResult) (done int, busy []mark, err error) {
+	var res storage.ApplyMarksResult
 	ready, err := s.change(ctx, "finish", TxShort, func(c *session) (txAction, error) {
-		res = storage.FinishResult{}
+		res = storage.ApplyMarksResult{}
 		done = 0
 		busy = nil
 		locked, err := c.lockMarks(ctx, marks)
@@ -182,7 +182,7 @@ func (c *session) lockMarks(ctx context.Context, marks []mark) ([]mark, error) {
 // key this transaction could not lock. A mark whose message is locked by another transaction is in
 // neither list.
 func (c *session) finish(
-	ctx context.Context, marks []mark, keys lockedKeys, res *storage.FinishResult,
+	ctx context.Context, marks []mark, keys lockedKeys, res *storage.ApplyMarksResult,
 ) (cleared []int64, busy []mark, err error) {
 	locked, err := c.lockMarkedMessages(ctx, marks)
 	if err != nil {
@@ -244,7 +244,7 @@ func (c *session) finish(
 			c.noteEnd(m.queueID, m.ties, state)
 			finished = append(finished, id)
 		}
-		res.Finished = append(res.Finished, storage.FinishedMark{Ref: m.ref(), Outcome: m.outcome, DeadReason: m.reason})
+		res.Finished = append(res.Finished, storage.AppliedMark{Ref: m.ref(), Outcome: m.outcome, DeadReason: m.reason})
 	}
 	err = c.pipeline(ctx, slices.Concat(
 		c.writeSteps(qFinishHistory, history), c.writeSteps(qFinishComplete, completed), c.writeSteps(qFinishDead, dead),

@@ -25,22 +25,22 @@ func markIDs(marks []mark) rowIDsArgs {
 	}
 }
 
-// Finish implements storage.ClientTx. A client transaction that completes, retries or dead-letters
+// ApplyMarks implements storage.ClientTx. A client transaction that completes, retries or dead-letters
 // a message records the outcome in the message's row and lists the message in the "marked" table.
-// Finish scans that table without locking, then locks its rows and applies the outcomes in batches.
-func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (out storage.FinishResult, err error) {
+// ApplyMarks scans that table without locking, then locks its rows and applies the outcomes in batches.
+func (s *Store) ApplyMarks(ctx context.Context, p storage.ApplyMarksParams) (out storage.ApplyMarksResult, err error) {
 	marks := core.Marks[mark]{
 		List:    func(turn core.Turn[int64], limit int) ([]mark, error) { return s.scanMarks(ctx, turn, limit, &out) },
 		QueueID: func(m mark) int64 { return m.QueueID },
 		Apply:   func(marks []mark) (int, error) { return s.applyMarks(ctx, marks, &out) },
 	}
-	more, err := marks.Finish(ctx, &s.finishTurns, p.Limit)
+	more, err := marks.ApplyInTurns(ctx, &s.finishTurns, p.Limit)
 	out.More = more
 	return out, err
 }
 
 // applyMarks implements core.Marks.Apply.
-func (s *Store) applyMarks(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, _ error) {
+func (s *Store) applyMarks(ctx context.Context, marks []mark, out *storage.ApplyMarksResult) (done int, _ error) {
 	for chunk := range slices.Chunk(marks, clientTxRows) {
 		n, err := s.finishOnce(ctx, chunk, false, out)
 		if hasCode(err, codeLockNotAvailable) {
@@ -67,7 +67,7 @@ type markScanRow struct {
 
 // scanMarks returns up to limit committed rows of the "marked" table, each of which identifies a
 // message that a client transaction has settled.
-func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int, out *storage.FinishResult) (marks []mark, err error) {
+func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int, out *storage.ApplyMarksResult) (marks []mark, err error) {
 	args := xidScanArgs{FromXID: s.markedCursor.scanStart(s.generation.Load()), Limit: int64(limit)}
 	if turn.ByQueue {
 		scan := s.sql.MarkScanQueues.all(queueScanArgs[int64]{xidScanArgs: args, After: turn.After}, &marks)
@@ -112,7 +112,7 @@ type finishRow struct {
 // finishOnce applies, in one transaction, the settlements that marks identifies, and returns how
 // many it applied. It skips the rows of the "marked" table that it cannot lock. If skipLocked is
 // set, it also skips messages whose ordering key is locked, instead of waiting for the key.
-func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, out *storage.FinishResult) (done int, err error) {
+func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, out *storage.ApplyMarksResult) (done int, err error) {
 	var (
 		taken []mark
 		rows  []finishRow
@@ -142,7 +142,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 		if row.QueueID == 0 {
 			continue
 		}
-		out.Finished = append(out.Finished, storage.FinishedMark{
+		out.Finished = append(out.Finished, storage.AppliedMark{
 			Ref:        storage.Ref{QueueID: row.QueueID, Position: row.Position, Created: row.CreateTime.UnixMicro()},
 			Outcome:    row.Decided,
 			DeadReason: row.Reason,
