@@ -139,37 +139,3 @@ func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storag
 		return nil
 	})
 }
-
-// DeleteQueue implements storage.Queues. The queue's document stays until ClearDeleted has removed
-// the queue's other documents.
-func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (storage.Queue, error) {
-	if force {
-		_, err := s.GetQueue(ctx, name)
-		if err == nil {
-			err = core.DiscardIncoming(ctx, &ingestDriver{Store: s}, name)
-		}
-		if err != nil {
-			return storage.Queue{}, err
-		}
-	}
-	return s.changeQueue(ctx, "delete queue", name, func(t *tx, q *queue) error {
-		if !force {
-			for _, st := range []stage{stageDead, stageParked, stageWaiting, stageDeferred, stageDelayed, stageLeased, stageReady} {
-				if q.Spans.count(st) > 0 {
-					return storage.ErrQueueNotEmpty
-				}
-			}
-			n, err := s.count(t.ctx, incomingOf(name, doc("$in", []string{taskIngest, taskRefused}), 1))
-			if err != nil {
-				return err
-			}
-			if n > 0 {
-				return storage.ErrQueueNotEmpty
-			}
-		}
-		q.Task = taskClear
-		q.At = t.now
-		t.commit = true
-		return nil
-	})
-}

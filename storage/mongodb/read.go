@@ -173,18 +173,6 @@ func (q query) deliverable(now time.Time) query {
 	return q.where("at", doc("$not", doc("$lte", now)))
 }
 
-// Now implements storage.Lifecycle. On a sharded cluster it returns the clock of mongos.
-// Transactions do not use that clock: they check leases against the clock of the queue's shard.
-func (s *Store) Now(ctx context.Context) (time.Time, error) {
-	var response struct {
-		LocalTime time.Time `bson:"localTime"`
-	}
-	if err := s.admin(ctx, doc("hello", 1)).Decode(&response); err != nil {
-		return time.Time{}, classify("read the clock", err)
-	}
-	return s.clock(response.LocalTime), nil
-}
-
 func (s *Store) admin(ctx context.Context, command bson.D) *mongo.SingleResult {
 	return s.client.Database("admin").RunCommand(ctx, command)
 }

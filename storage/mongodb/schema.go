@@ -159,31 +159,6 @@ func (state schemaState) err() error {
 // allows for a readiness check.
 const readyTimeout = 400 * time.Millisecond
 
-// Ready implements storage.Lifecycle. On a sharded cluster, the store stays ready while some shards
-// are down, as long as an available shard holds a queue. This applies even if the shard that holds
-// the schema version is down.
-func (s *Store) Ready(ctx context.Context) error {
-	if !s.sharded && s.majorityLags(ctx) {
-		return &storage.CauseError{Err: storage.ErrNotConfirming, Cause: noMajority + "; " + addMember}
-	}
-	if s.sharded {
-		found, complete, err := searchWithin[queue](ctx, s, tasks(taskQueue, 1), s.readyTimeout)
-		if err == nil && !complete && len(found) == 0 {
-			// The shards that did not respond may be slow rather than down, so retry with a longer
-			// timeout.
-			found, complete, err = search[queue](ctx, s, tasks(taskQueue, 1))
-		}
-		if err == nil && !complete && len(found) > 0 {
-			return nil
-		}
-	}
-	state, err := s.inspectSchema(ctx)
-	if err != nil {
-		return classify("check the schema", err)
-	}
-	return state.err()
-}
-
 // unsharded reports whether the collection is on a sharded cluster but has no shard key, as after
 // mongorestore has created it. It needs all shards.
 func (s *Store) unsharded(ctx context.Context) (bool, error) {

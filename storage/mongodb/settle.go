@@ -19,35 +19,6 @@ func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return s.fence.Settle(ctx, p)
 }
 
-// Renew implements storage.Messages.
-func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
-	return s.fence.Renew(ctx, p)
-}
-
-// CheckClaims implements storage.Messages.
-func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (res storage.RenewResult, err error) {
-	if res.Now, err = s.Now(ctx); err != nil {
-		return res, err
-	}
-	res.Items = make([]storage.Renewed, len(claims))
-	var lost []int
-	for id, indexes := range byQueue(claims, heldRef) {
-		found, err := s.readMessages(ctx, id, core.Map(indexes, func(i int) storage.Ref { return claims[i].Ref }))
-		if err != nil {
-			return storage.RenewResult{}, classify("check claims", err)
-		}
-		for _, i := range indexes {
-			res.Items[i].Status = storage.ItemApplied
-			if m := found[claims[i].Ref.Position]; m.claimedWith(claims[i].Token) {
-				res.Items[i].CancelRequested = m.mustStop()
-			} else {
-				lost = append(lost, i)
-			}
-		}
-	}
-	return s.fence.ExplainLost(ctx, claims, lost, res)
-}
-
 // claimDriver implements core.ClaimDriver.
 type claimDriver struct{ *Store }
 
@@ -129,19 +100,6 @@ func (d claimDriver) fenced(
 		return nil, now, err
 	}
 	return ready, now, nil // some transactions committed, so their results must be reported
-}
-
-func (d claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode core.LockMode) (res storage.RenewResult, err error) {
-	res.Items = make([]storage.Renewed, len(items))
-	claims := core.Map(items, func(r storage.Renewal) storage.HeldClaim { return storage.HeldClaim{Ref: r.Ref, Token: r.Token} })
-	_, res.Now, err = d.fenced(ctx, "renew", claims, mode, func(t *tx, _ *queue, i int, m *message) error {
-		m.renew(&items[i], t.now)
-		res.Items[i] = core.Renewed(&items[i], m.ClaimTime, m.LeaseEnd, m.mustStop())
-		return nil
-	}, func(i int, status storage.ItemStatus, cause storage.LostCause) {
-		res.Items[i] = storage.Renewed{Status: status, Cause: cause}
-	})
-	return res, err
 }
 
 func (d claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, mode core.LockMode) (res storage.SettleResult, err error) {

@@ -79,19 +79,3 @@ func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (sto
 		Now:           row.Now,
 	}, nil
 }
-
-// FindByKey implements storage.Inspector.
-func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
-	var (
-		owner keyOwnerRow
-		found bool
-	)
-	args := idempotencyKeysArgs{QueueIDs: []int64{queueID}, Keys: []string{key}}
-	if err := s.read(ctx, "find by key", s.sql.EnqueueKeysRead.optional(args, &owner, &found)); err != nil {
-		return storage.Ref{}, err
-	}
-	if !found || owner.CreateTime.IsZero() {
-		return storage.Ref{}, fmt.Errorf("postgres: find by key: %w", storage.ErrMessageNotFound)
-	}
-	return storage.Ref{QueueID: queueID, Position: owner.Position, Created: owner.CreateTime.UnixMicro()}, nil
-}

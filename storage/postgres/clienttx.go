@@ -3,6 +3,9 @@ package postgres
 import (
 	"sync"
 	"time"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 const (
@@ -86,4 +89,10 @@ type queueScanArgs[Q any] struct {
 type rowIDsArgs struct {
 	XIDs []string
 	Seqs []int64
+}
+
+// TransactionSQL implements storage.ClientTx.
+func (s *Store) TransactionSQL(queue string) (storage.TransactionSQL, error) {
+	types := sqlfile.ClientTypes{Bytes: "bytea", Millis: "bigint", Time: "timestamptz"}
+	return sqlfile.ClientStatements(queue, types, func(name string) string { return s.sql.byName[name].sql })
 }

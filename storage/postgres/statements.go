@@ -384,9 +384,3 @@ func compileStatements(rendered map[string]string) (*statements, error) {
 	}
 	return all, nil
 }
-
-// TransactionSQL implements storage.ClientTx.
-func (s *Store) TransactionSQL(queue string) (storage.TransactionSQL, error) {
-	types := sqlfile.ClientTypes{Bytes: "bytea", Millis: "bigint", Time: "timestamptz"}
-	return sqlfile.ClientStatements(queue, types, func(name string) string { return s.sql.byName[name].sql })
-}

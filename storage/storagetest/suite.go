@@ -157,8 +157,8 @@ func suite() []section {
 		{stageOperator, "flow", []group{
 			{name: "checkpoint", tests: checkpointTests()},
 			{name: "debounce", tests: debounceTests()},
-			{name: "fan_in", tests: batchesTests()},
-			{name: "fan_in_incoming", tests: batchesIncomingTests(), needs: capEnqueueTx},
+			{name: "batches", tests: batchesTests()},
+			{name: "batches_incoming", tests: batchesIncomingTests(), needs: capEnqueueTx},
 			{name: "group", tests: groupTests()},
 			{name: "group_rate", tests: groupRateTests()},
 			{name: "flow_race", tests: flowRaceTests()},

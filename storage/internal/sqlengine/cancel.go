@@ -2,8 +2,6 @@ package sqlengine
 
 import (
 	"context"
-	"database/sql"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -14,7 +12,6 @@ import (
 const (
 	qCancelRequest  statement = "cancel_request"
 	qCancelRequests statement = "cancel_requests"
-	qKeyPosition    statement = "key_position"
 )
 
 // Cancel implements storage.Operator. It locks the row before checking its state (S13).
@@ -89,28 +86,6 @@ func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (sto
 	}
 	out, _, err := s.changeInBulk(ctx, b)
 	return out, err
-}
-
-// FindByKey implements storage.Inspector.
-func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
-	ref := storage.Ref{QueueID: queueID}
-	err := s.read(ctx, "find by key", func(c *session) error {
-		if key == "" {
-			return storage.ErrMessageNotFound
-		}
-		err := c.one(ctx, qKeyPosition, args(arg("queue_id", queueID), arg("name", c.s.engine.Values.Name(key))), &ref.Position)
-		if errors.Is(err, sql.ErrNoRows) {
-			return storage.ErrMessageNotFound
-		}
-		if err == nil {
-			ref, err = c.refAt(ctx, queueID, ref.Position)
-		}
-		if err == nil && ref == (storage.Ref{}) {
-			return storage.ErrMessageNotFound
-		}
-		return err
-	})
-	return ref, err
 }
 
 // withMessageLock runs fn in a transaction that has locked the message's ordering key, if any, and

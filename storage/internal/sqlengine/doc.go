@@ -93,7 +93,7 @@
 // A transaction that changes messages runs in Store.change. It notes each change in its session, and
 // session.conclude then updates the groups and batches, in that one place. Callbacks are released by
 // a second transaction, Store.examineBatch. A group's state is in a row of ordering_key (see
-// [storage.GroupPrefix]), so that the key sweep serves both. queries/group.sql describes the
+// [storage.GroupPrefix]), so that the key sweep serves both. queries/groups.sql describes the
 // members.
 //
 // # Locks

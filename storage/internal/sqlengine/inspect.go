@@ -2,6 +2,8 @@ package sqlengine
 
 import (
 	"context"
+	"database/sql"
+	"errors"
 	"slices"
 	"time"
 
@@ -10,6 +12,8 @@ import (
 )
 
 const (
+	qKeyPending       statement = "key_pending"
+	qKeyPosition      statement = "key_position"
 	qMessageLive      statement = "message_live"
 	qMessageCompleted statement = "message_completed"
 	qMessageDead      statement = "message_dead"
@@ -85,4 +89,34 @@ func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage
 		})
 	})
 	return states, err
+}
+
+// FindByKey implements storage.Inspector.
+func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
+	ref := storage.Ref{QueueID: queueID}
+	err := s.read(ctx, "find by key", func(c *session) error {
+		if key == "" {
+			return storage.ErrMessageNotFound
+		}
+		err := c.one(ctx, qKeyPosition, args(arg("queue_id", queueID), arg("name", c.s.engine.Values.Name(key))), &ref.Position)
+		if errors.Is(err, sql.ErrNoRows) {
+			return storage.ErrMessageNotFound
+		}
+		if err == nil {
+			ref, err = c.refAt(ctx, queueID, ref.Position)
+		}
+		if err == nil && ref == (storage.Ref{}) {
+			return storage.ErrMessageNotFound
+		}
+		return err
+	})
+	return ref, err
+}
+
+// HasPending implements storage.Inspector.
+func (s *Store) HasPending(ctx context.Context, queueID int64, orderingKey string) (pending bool, err error) {
+	err = s.read(ctx, "has pending", func(c *session) error {
+		return c.one(ctx, qKeyPending, args(arg("queue_id", queueID), arg("name", s.engine.Values.Name(orderingKey))), &pending)
+	})
+	return pending, err
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
@@ -102,11 +101,3 @@ func Positional(text string) (string, func([]Arg) []any, error) {
 // missing replaces an argument that is absent or an untyped nil. Every driver rejects this type, so
 // the statement fails.
 type missing struct{ name string }
-
-// TransactionSQL implements storage.ClientTx. Each statement calls a stored procedure.
-func (s *Store) TransactionSQL(queue string) (storage.TransactionSQL, error) {
-	types := sqlfile.ClientTypes{Bytes: "bytes", Millis: "integer", Time: sqlfile.EpochMillis}
-	return sqlfile.ClientStatements(queue, types, func(name string) string {
-		return strings.ReplaceAll(s.statements[statement(name)].source, "CALL queuebox_", "CALL "+s.engine.Qualifier+"queuebox_")
-	})
-}

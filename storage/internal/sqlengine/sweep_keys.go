@@ -11,9 +11,8 @@ import (
 )
 
 const (
-	qKeyPage    statement = "key_page"
-	qKeyDelete  statement = "key_delete"
-	qKeyPending statement = "key_pending"
+	qKeyPage   statement = "key_page"
+	qKeyDelete statement = "key_delete"
 )
 
 // SweepKeys implements storage.Maintenance. Its scan deletes unused ordering keys and repairs
@@ -180,12 +179,4 @@ func (c *session) repairKeys(ctx context.Context, ids []int64, mode countMode) (
 		}
 	}
 	return len(idle), wake, c.pipeline(ctx, c.writeSteps(qKeyDelete, idle)...)
-}
-
-// HasPending implements storage.Inspector.
-func (s *Store) HasPending(ctx context.Context, queueID int64, orderingKey string) (pending bool, err error) {
-	err = s.read(ctx, "has pending", func(c *session) error {
-		return c.one(ctx, qKeyPending, args(arg("queue_id", queueID), arg("name", s.engine.Values.Name(orderingKey))), &pending)
-	})
-	return pending, err
 }

@@ -217,7 +217,7 @@ CREATE UNIQUE INDEX message_head ON queuebox.message (key_id)
 -- The messages of each ordering key, in order. The index omits stage so that a claim never moves an
 -- entry: a NOLOCK read could miss an entry while it moves.
 CREATE INDEX message_key ON queuebox.message (key_id, id) WITH (ALLOW_PAGE_LOCKS = OFF);
--- The members of each group and the waiting callbacks of each batch. See group.sql in sqlengine.
+-- The members of each group and the waiting callbacks of each batch. See groups.sql in sqlengine.
 -- For the same reason, wait_rank does not show whether a member is claimed.
 CREATE INDEX message_group ON queuebox.message (queue_id, waits_for, wait_name, wait_rank, wait_time, id)
     WITH (ALLOW_PAGE_LOCKS = OFF);

@@ -191,7 +191,7 @@ CREATE TABLE IF NOT EXISTS message (
     UNIQUE KEY message_head (head_of),
     -- The messages of each ordering key, in order.
     KEY message_key (key_id, stage, id),
-    -- The members of each group and the waiting callbacks of each batch. See group.sql in sqlengine.
+    -- The members of each group and the waiting callbacks of each batch. See groups.sql in sqlengine.
     KEY message_group (queue_id, waits_for, wait_name, wait_rank, wait_time, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 

@@ -192,7 +192,7 @@ CREATE INDEX message_key ON message (key_id) WHERE key_id IS NOT NULL;
 -- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON message (key_id) WHERE key_id IS NOT NULL
     AND (stage < {{stage.parked}} OR waits_for < {{waits.key}});
--- The members of each group and the waiting callbacks of each batch. See group.sql in sqlengine.
+-- The members of each group and the waiting callbacks of each batch. See groups.sql in sqlengine.
 CREATE INDEX message_group ON message (queue_id, waits_for, wait_name, wait_rank, wait_time) WHERE wait_name IS NOT NULL;
 CREATE INDEX message_sweep ON message (queue_id, sweep_time) WHERE sweep_time IS NOT NULL;
 

@@ -144,3 +144,50 @@ func (s *Store) disconnect(ctx context.Context) error {
 	}
 	return nil
 }
+
+// Now implements storage.Lifecycle. On a sharded cluster it returns the clock of mongos.
+// Transactions do not use that clock: they check leases against the clock of the queue's shard.
+func (s *Store) Now(ctx context.Context) (time.Time, error) {
+	var response struct {
+		LocalTime time.Time `bson:"localTime"`
+	}
+	if err := s.admin(ctx, doc("hello", 1)).Decode(&response); err != nil {
+		return time.Time{}, classify("read the clock", err)
+	}
+	return s.clock(response.LocalTime), nil
+}
+
+// Ready implements storage.Lifecycle. On a sharded cluster, the store stays ready while some shards
+// are down, as long as an available shard holds a queue. This applies even if the shard that holds
+// the schema version is down.
+func (s *Store) Ready(ctx context.Context) error {
+	if !s.sharded && s.majorityLags(ctx) {
+		return &storage.CauseError{Err: storage.ErrNotConfirming, Cause: noMajority + "; " + addMember}
+	}
+	if s.sharded {
+		found, complete, err := searchWithin[queue](ctx, s, tasks(taskQueue, 1), s.readyTimeout)
+		if err == nil && !complete && len(found) == 0 {
+			// The shards that did not respond may be slow rather than down, so retry with a longer
+			// timeout.
+			found, complete, err = search[queue](ctx, s, tasks(taskQueue, 1))
+		}
+		if err == nil && !complete && len(found) > 0 {
+			return nil
+		}
+	}
+	state, err := s.inspectSchema(ctx)
+	if err != nil {
+		return classify("check the schema", err)
+	}
+	return state.err()
+}
+
+// Notify implements storage.Notifier. It does nothing, and replicas poll for new messages instead.
+// MongoDB's change streams are unsuitable because they lag by many seconds whenever a shard is
+// idle.
+func (s *Store) Notify(context.Context, storage.Notice) error { return nil }
+
+// Listen implements storage.Notifier.
+func (s *Store) Listen(context.Context, func(storage.Notice), func(bool)) error {
+	return storage.ErrNotSupported
+}

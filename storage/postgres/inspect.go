@@ -113,3 +113,30 @@ func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage
 	err := s.read(ctx, "find unfinished messages", find)
 	return states, err
 }
+
+// FindByKey implements storage.Inspector.
+func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
+	var (
+		owner keyOwnerRow
+		found bool
+	)
+	args := idempotencyKeysArgs{QueueIDs: []int64{queueID}, Keys: []string{key}}
+	if err := s.read(ctx, "find by key", s.sql.EnqueueKeysRead.optional(args, &owner, &found)); err != nil {
+		return storage.Ref{}, err
+	}
+	if !found || owner.CreateTime.IsZero() {
+		return storage.Ref{}, fmt.Errorf("postgres: find by key: %w", storage.ErrMessageNotFound)
+	}
+	return storage.Ref{QueueID: queueID, Position: owner.Position, Created: owner.CreateTime.UnixMicro()}, nil
+}
+
+type keyNameArgs struct {
+	QueueID int64
+	Name    string
+}
+
+// HasPending implements storage.Inspector.
+func (s *Store) HasPending(ctx context.Context, queueID int64, orderingKey string) (pending bool, err error) {
+	err = s.read(ctx, "has pending", s.sql.KeyPending.one(keyNameArgs{QueueID: queueID, Name: orderingKey}, &pending))
+	return pending, err
+}
