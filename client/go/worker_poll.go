@@ -26,8 +26,8 @@ func (r *run) poll(ctx context.Context) error {
 	expected := 0               // the free slots once the handlers of that claim have returned
 	for {
 		free := r.acquireSlots(ctx, expected, r.gatherTime(claimTime))
-		if free == 0 {
-			return nil
+		if ctx.Err() != nil { // also if it ended while the slots were gathered
+			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 		sent := now()
 		handles, err := r.client.claim(ctx, ClaimOptions{
@@ -101,7 +101,7 @@ func (r *run) gatherTime(claimTime time.Duration) time.Duration {
 
 // acquireSlots waits until a concurrency slot is free, then takes all free slots, up to maxClaim.
 // It waits up to gather while it has fewer than expected. It returns the number taken, or 0 if ctx is
-// done.
+// done first.
 func (r *run) acquireSlots(ctx context.Context, expected int, gather time.Duration) int {
 	select {
 	case <-ctx.Done():
