@@ -169,8 +169,8 @@ CREATE TABLE queuebox.message (
     -- outlasts expire_time.
     sweep_time        AS (CASE
         WHEN state = {{state.pending}} AND cancel_requested = 1 THEN create_time
-        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0
-            AND attempt >= max_attempts)
+        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end
+            OR (max_attempts > 0 AND attempt >= max_attempts)
             OR group_key IS NOT NULL) THEN lease_end
         WHEN state < {{state.completed}} THEN expire_time END) PERSISTED,
     -- The settlement mark: the outcome recorded by a client transaction (E12).
@@ -749,9 +749,9 @@ BEGIN
     -- Compare bytes, because the database's collation ignores trailing spaces and may ignore case.
     SET @number = CASE CAST(@action AS varbinary(max)) WHEN CAST(N'complete' AS varbinary(max)) THEN {{action.complete}}
         WHEN CAST(N'retry' AS varbinary(max)) THEN {{action.retry}}
-            WHEN CAST(N'dead_letter' AS varbinary(max)) THEN {{action.dead_letter}} END;
-    SELECT @reason_code = CASE WHEN @number = {{action.dead_letter}} THEN @reason_code END, @error = CASE
-        WHEN @number <> {{action.complete}} THEN @error END,
+        WHEN CAST(N'dead_letter' AS varbinary(max)) THEN {{action.dead_letter}} END;
+    SELECT @reason_code = CASE WHEN @number = {{action.dead_letter}} THEN @reason_code END,
+        @error = CASE WHEN @number <> {{action.complete}} THEN @error END,
         @result = CASE WHEN @number = {{action.complete}} THEN @result END;
     EXEC queuebox.mark_settlement 0, @number, @queue, @message_id, @claim_token, @delay_ms, @reason_code, @error, @result;
 END;

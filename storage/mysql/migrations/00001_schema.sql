@@ -127,8 +127,8 @@ CREATE TABLE IF NOT EXISTS message (
     wait_name         VARCHAR(255) GENERATED ALWAYS AS (COALESCE(after_batch, group_key)) STORED,
     wait_rank         BIGINT GENERATED ALWAYS AS (CASE
         WHEN group_key IS NULL THEN NULL WHEN waits_for = {{waits.slot}} THEN neg_priority
-            WHEN waits_for = {{waits.nothing}} THEN state <> {{state.pending}} ELSE 0 END) STORED,
-    wait_time         DATETIME(6) GENERATED ALWAYS AS (CASE WHEN waits_for IN (1, 2) THEN ready_time END) STORED,
+        WHEN waits_for = {{waits.nothing}} THEN state <> {{state.pending}} ELSE 0 END) STORED,
+    wait_time         DATETIME(6) GENERATED ALWAYS AS (CASE WHEN waits_for IN ({{waits.slot}}, {{waits.time}}) THEN ready_time END) STORED,
     -- key_id if this message is the head of its ordering key, otherwise NULL. If it were VIRTUAL,
     -- MariaDB would rebuild the table to add a column.
     head_of           BIGINT GENERATED ALWAYS AS (CASE
@@ -151,8 +151,8 @@ CREATE TABLE IF NOT EXISTS message (
     -- outlasts expire_time.
     sweep_time        DATETIME(6) GENERATED ALWAYS AS (CASE
         WHEN state = {{state.pending}} AND cancel_requested = 1 THEN create_time
-        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0
-            AND attempt >= max_attempts)
+        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end
+            OR (max_attempts > 0 AND attempt >= max_attempts)
             OR group_key IS NOT NULL) THEN lease_end
         WHEN state < {{state.completed}} AND expire_time IS NOT NULL THEN expire_time ELSE TIMESTAMP'9999-12-31 00:00:00' END) STORED,
     -- The settlement mark: the outcome recorded by a client transaction (E12).

@@ -137,8 +137,8 @@ CREATE TABLE queuebox.message (
     -- of a member, which only the sweep can requeue (G3).
     sweep_time        timestamptz GENERATED ALWAYS AS (CASE
         WHEN state = {{state.pending}} AND cancel_requested THEN create_time
-        WHEN state = {{state.processing}} AND (cancel_requested OR expire_time < lease_end OR (max_attempts > 0
-            AND attempt >= max_attempts)
+        WHEN state = {{state.processing}} AND (cancel_requested OR expire_time < lease_end
+            OR (max_attempts > 0 AND attempt >= max_attempts)
             OR group_key IS NOT NULL) THEN lease_end
         WHEN state < {{state.completed}} THEN expire_time END) STORED,
     key_id            bigint,

@@ -1,4 +1,22 @@
--- Leases ready messages to workers.
+-- Leases ready messages to workers. In essence, a claim is:
+--
+--   WITH next AS (
+--       SELECT ctid FROM message
+--       WHERE queue_id = QUEUE AND stage = READY
+--         AND (state = PENDING OR (state = PROCESSING AND lease_end <= clock_timestamp()))
+--       ORDER BY priority DESC, ready_time, position
+--       LIMIT WANTED FOR UPDATE SKIP LOCKED)
+--   UPDATE message m
+--   SET state = PROCESSING, token = NEW_TOKEN, attempt = attempt + 1, lease_end = clock_timestamp() + LEASE
+--   FROM next WHERE m.ctid = next.ctid
+--   RETURNING m.*
+--
+-- It has five forms:
+--   - claim_ready is the usual one, and serves several queues at once.
+--   - claim_ready_ids replaces it if a call has a claim id, as those of the SDKs do.
+--   - claim serves a queue that those decline, for example because a lease has expired.
+--   - claim_ready_limited and claim_limited, in limits.sql, are the forms for a queue with an
+--     in-flight or rate limit.
 
 -- part: deliverable
 -- True if message m has no live lease and may be delivered again (C6, C18, E7, S14). Only the

@@ -140,8 +140,8 @@ CREATE TABLE message (
     wait_name        TEXT    GENERATED ALWAYS AS (coalesce(after_batch, group_key)) VIRTUAL,
     wait_rank        INTEGER GENERATED ALWAYS AS (CASE
         WHEN group_key IS NULL THEN NULL WHEN waits_for = {{waits.slot}} THEN neg_priority
-            WHEN waits_for = {{waits.nothing}} THEN state <> {{state.pending}} ELSE 0 END) VIRTUAL,
-    wait_time        INTEGER GENERATED ALWAYS AS (CASE WHEN waits_for IN (1, 2) THEN ready_time END) VIRTUAL,
+        WHEN waits_for = {{waits.nothing}} THEN state <> {{state.pending}} ELSE 0 END) VIRTUAL,
+    wait_time        INTEGER GENERATED ALWAYS AS (CASE WHEN waits_for IN ({{waits.slot}}, {{waits.time}}) THEN ready_time END) VIRTUAL,
     create_time      INTEGER NOT NULL,
     expire_time      INTEGER,
     -- When the message becomes undeliverable unless a worker acts (C18, E7, S14), or NULL.
@@ -149,8 +149,8 @@ CREATE TABLE message (
     -- outlasts expire_time.
     sweep_time       INTEGER GENERATED ALWAYS AS (CASE
         WHEN state = {{state.pending}} AND cancel_requested = 1 THEN create_time
-        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end OR (max_attempts > 0
-            AND attempt >= max_attempts)
+        WHEN state = {{state.processing}} AND (cancel_requested = 1 OR expire_time < lease_end
+            OR (max_attempts > 0 AND attempt >= max_attempts)
             OR group_key IS NOT NULL) THEN lease_end
         WHEN state < {{state.completed}} THEN expire_time END) VIRTUAL,
     wire_bytes       INTEGER NOT NULL,
