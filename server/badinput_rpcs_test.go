@@ -65,8 +65,9 @@ func badInputsOfManyRPCs() (all []badInput) {
 		bad("Claim", `"queue": "q", "worker_id": `+name, "worker_id")
 		bad("DeadLetter", claim+`"reason_code": `+name, "reason_code")
 		bad("Retry", claim+`"reason_code": `+name, "reason_code")
-		bad("Retry", claim+`"reason_code": "result_dropped"`, "reason_code")
 	}
+	bad("Retry", claim+`"reason_code": "result_dropped"`, "reason_code")
+	bad("Retry", claim+`"reason_code": "unhandled"`, "reason_code")
 	bad("Enqueue", `"queue": "q", "attributes": {"a\u0000": "b"}`, "attributes")
 	bad("Cancel", `"queue": "q"`, "target")
 	bad("RevokeClaim", `"queue": "q", "message_id": "$id"`, "claim_time")

@@ -126,6 +126,7 @@ func (m *model) settle() {
 		s.Result = fmt.Appendf(nil, "result %d", m.serial)
 	case storage.ActionRetry:
 		s.Error = fmt.Sprintf("error %d", m.serial)
+		s.ReasonCode = rapid.SampledFrom([]string{"", "decode_error"}).Draw(m.rt, "reason code")
 		if s.HasDelay = rapid.Bool().Draw(m.rt, "has delay"); s.HasDelay {
 			s.Delay = time.Duration(rapid.IntRange(0, 9).Draw(m.rt, "delay")) * time.Second
 		}

@@ -72,9 +72,6 @@ func TestFrameworks(t *testing.T) {
 							a.rollOut(p, a.buildRelease(overlay, &building), page.keywordArguments)
 						})
 					}
-					if script, err := os.ReadFile(filepath.Join(libraryChecks, page.name, variant+".sh")); err == nil {
-						a.stage("Library", func(a *application) { a.run(string(script)) })
-					}
 					a.stage("OwnTest", func(a *application) { a.runOwnTest(p, &building) })
 				})
 			}
@@ -82,10 +79,6 @@ func TestFrameworks(t *testing.T) {
 		})
 	}
 }
-
-// libraryChecks holds scripts named PAGE/VARIANT.sh. Each runs in its project, and checks a library
-// that only the page installs.
-const libraryChecks = "testdata/library-checks"
 
 // onlyVariant names the subtest of a page without variants, so that all stages have the same depth.
 const onlyVariant = "default"

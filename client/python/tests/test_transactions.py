@@ -1,6 +1,7 @@
 """Client transactions (E12) with each supported driver and framework."""
 
 import asyncio
+import gc
 import os
 import re
 import sqlite3
@@ -9,6 +10,7 @@ import uuid
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from datetime import datetime, timedelta, timezone
 from functools import cache
+from unittest.mock import MagicMock, NonCallableMock
 from urllib.parse import unquote, urlsplit
 
 import asyncpg
@@ -551,14 +553,27 @@ def test_after_commit_needs_the_engine(url, queue):
     references = []
 
     def enqueue(session):
+        if session.in_nested_transaction():
+            return
         with pytest.raises(QueueBoxError, match="pass the engine"):
             queue.enqueue_in(session, 1)
         references.append(queue.enqueue_in(session.get_bind(), 2))
 
     with alchemy_session(url) as (session, execute):
         sqlalchemy.event.listen(session, "after_commit", enqueue)
-        execute("SELECT 1")
+        with session.begin_nested():
+            execute("SELECT 1")
+        assert not references
     assert [h.idempotency_key for h in queue.claim(10, wait=60)] == references
+
+
+def test_helpers_record_an_enqueue_on_a_mock():
+    client = Client("127.0.0.1:1")
+    with record_enqueues(client) as recorded:
+        client.queue("q").enqueue_in(MagicMock(), 1)
+        client.queue("q").enqueue_in(NonCallableMock(), 2)
+        gc.collect()
+    assert [message.data for message in recorded] == [1, 2]
 
 
 class Wrapper:

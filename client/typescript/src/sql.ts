@@ -103,8 +103,8 @@ async function enqueue<Input>(
  * renewed, and you can call this function again in a new transaction.
  *
  * An error aborts the whole transaction, even from a savepoint, so that your rows cannot commit
- * without the completion. Except with mssql, you must still roll back. The reason `CLAIM_LOST`
- * means that another worker may have the message.
+ * without the completion. You must still roll back, except with mssql or TypeORM on SQL Server.
+ * The reason `CLAIM_LOST` means that another worker may have the message.
  */
 export async function completeInTransaction(
   tx: Database,
@@ -134,8 +134,11 @@ export async function completeInTransaction(
     const { field, code, reason } = Object(error) as Record<string, unknown>;
     // The transaction has ended, or another statement has aborted it (25P02).
     if (field === "db" || code === "25P02") throw error;
-    await abort(tx, handle?.client.sqlSchema);
-    if (reason === "CLAIM_LOST" && handle?.held) {
+    tx.refuseCommit?.();
+    const lostInDatabase = reason === "CLAIM_LOST" && handle?.held;
+    const restarted = lostInDatabase && tx.dialect !== "postgres" && !tx.rollback;
+    if (!restarted) await abort(tx, handle?.client.sqlSchema);
+    if (lostInDatabase) {
       handle.post({ type: "abandon" });
       await handle.ended;
     }

@@ -34,7 +34,7 @@ export async function runInTransaction(
     await Promise.allSettled([verdict]);
     if ((await counters()) !== before) throw noTransaction();
   }
-  // The libraries for SQL Server refuse the statements of a transaction that has ended.
+  // On SQL Server, the library must refuse the statements of a transaction that has ended.
   if (verdict) await verdict;
   await run(tx, statement);
 }
@@ -58,7 +58,6 @@ async function runIfMarked(
  * failure, so that its first statement precedes the connection's next transaction.
  */
 export async function abort(tx: Database, schema: string | undefined): Promise<void> {
-  tx.refuseCommit?.();
   try {
     if (tx.rollback) return void (await tx.rollback());
     if (tx.dialect === "mysql" && (await restartInProcedure(tx, schema))) return;

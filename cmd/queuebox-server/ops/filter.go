@@ -26,7 +26,7 @@ type filterFlags struct {
 	Task            *string           `group:"Filter" placeholder:"NAME" help:"Match a task."`
 	ErrorGroup      *string           `group:"Filter" placeholder:"ID" help:"Match the dead messages of a group that 'messages errors' lists."`
 	DeadReason      []string          `group:"Filter" placeholder:"REASON" enum:"rejected,attempts-exhausted,lease-expired,expired,idempotency-key-reused" help:"Match any of these dead reasons: rejected, attempts-exhausted, lease-expired, expired, idempotency-key-reused."`
-	ReasonCode      []string          `group:"Filter" placeholder:"CODE" help:"Match any of these reason codes passed to DeadLetter."`
+	ReasonCode      []string          `group:"Filter" placeholder:"CODE" help:"Match any of these reason codes passed to Retry or DeadLetter."`
 	ErrorContains   *string           `group:"Filter" placeholder:"TEXT" help:"Match a substring of the last error."`
 	PayloadContains *string           `group:"Filter" placeholder:"TEXT" help:"Match a substring of the payload. Requires the admin role."`
 	OrderingKey     *string           `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`

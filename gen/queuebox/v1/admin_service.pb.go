@@ -3163,7 +3163,7 @@ type ErrorGroup struct {
 	Task string `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	// Why the messages were dead-lettered.
 	DeadReason DeadReason `protobuf:"varint,3,opt,name=dead_reason,json=deadReason,proto3,enum=queuebox.v1.DeadReason" json:"dead_reason,omitempty"`
-	// Reason code that the workers passed to DeadLetter, if any.
+	// Reason code that the workers passed to Retry or DeadLetter, if any.
 	ReasonCode string `protobuf:"bytes,4,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The first line of the last error, with "…" in place of quoted values and of words that contain
 	// a digit or "@".

@@ -42,7 +42,7 @@ const (
 	EmptyPaused
 	EmptyConcurrencyLimit
 	EmptyRateLimit
-	_
+	_ // the API has no value 5
 	EmptyDraining
 	EmptyQueueUnknown
 	EmptyDeadlineTooShort

@@ -104,9 +104,12 @@ func For(err error) Decision {
 	return d
 }
 
-// ForRetry interprets the cause of an explicit retry, which only a RetryAfterError can modify.
+// ForRetry interprets the cause of an explicit retry, which can set only its delay and reason code.
 func ForRetry(cause error) Decision {
 	d := Decision{Action: Retry, Text: errtext.Describe(cause)}
+	if _, ok := compat.AsType[*DecodeError](cause); ok {
+		d.Code = CodeDecodeError
+	}
 	if retry, ok := compat.AsType[*RetryAfterError](cause); ok {
 		d.Delay = retry.Delay
 	}

@@ -194,7 +194,8 @@ class AsyncQueue(BaseQueue[T, R]):
     ) -> list[AsyncHandle[T]]:
         """Claims up to 1,000 messages, waiting up to `wait` for the first.
 
-        A `lease` of 0 uses the queue's default. Most programs use a AsyncWorker instead.
+        A `lease` of 0 uses the queue's default. Most programs use a AsyncWorker instead. If a
+        payload cannot be decoded, reading its handle's `data` raises QueueBoxError.
         """
         return await wrap_future(self._claim(AsyncHandle, max_messages, lease, wait))
 

@@ -192,7 +192,8 @@ class Queue(BaseQueue[T, R]):
     ) -> list[Handle[T]]:
         """Claims up to 1,000 messages, waiting up to `wait` for the first.
 
-        A `lease` of 0 uses the queue's default. Most programs use a Worker instead.
+        A `lease` of 0 uses the queue's default. Most programs use a Worker instead. If a
+        payload cannot be decoded, reading its handle's `data` raises QueueBoxError.
         """
         return block(self._claim(Handle, max_messages, lease, wait))
 

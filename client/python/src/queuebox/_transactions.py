@@ -48,7 +48,10 @@ _ABORT: dict[Dialect, tuple[str, ...]] = {
 }
 
 _AUTOCOMMIT = "is in autocommit mode; turn it off or begin a transaction"
-_COMMITTED = "has committed; enqueue in before_commit, or pass the engine in after_commit"
+_COMMITTED = (
+    "has committed; enqueue before the commit, or pass the engine in an after_commit listener "
+    "that returns early if session.in_nested_transaction()"
+)
 _POOL = "is a pool of connections; complete the message in a transaction"
 _SAVEPOINT = (
     "is in a savepoint, whose rollback would let the other writes commit without the completion; "
@@ -71,7 +74,8 @@ def execute(connection: Any, work: Work) -> None:
 
 def _unscoped(connection: Any) -> Any:
     """Returns the current session of a SQLAlchemy scoped session, or else its argument."""
-    return connection() if hasattr(connection, "session_factory") else connection
+    scoped = callable(connection) and hasattr(connection, "session_factory")
+    return connection() if scoped else connection
 
 
 def _is_async(connection: Any) -> bool:
@@ -328,7 +332,7 @@ def _executor(connection: Any, dialect: Dialect | None) -> _Executor:
 
 
 def is_django(connection: object) -> bool:
-    return hasattr(connection, "in_atomic_block")
+    return isinstance(getattr(connection, "in_atomic_block", None), bool)
 
 
 def is_instance(value: object, module: str, *classes: str) -> bool:

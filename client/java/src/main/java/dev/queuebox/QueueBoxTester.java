@@ -119,14 +119,17 @@ public final class QueueBoxTester implements AutoCloseable {
   private <T> List<Job<T>> jobs(JobQueue<T, ?> queue, List<EnqueueRequest> messages) {
     return messages.stream()
         .filter(message -> message.getQueue().equals(queue.name()))
-        .filter(
-            message ->
-                message.getAttributesOrDefault(JobQueue.TASK_ATTRIBUTE, "").equals(queue.task))
+        .filter(message -> receives(queue, message))
         .map(
             message ->
                 new Job<>(
                     deliver(message, 1, ByteString.EMPTY), queue.decode(message.getPayload())))
         .toList();
+  }
+
+  private static boolean receives(JobQueue<?, ?> queue, EnqueueRequest message) {
+    String task = message.getAttributesOrDefault(JobQueue.TASK_ATTRIBUTE, "");
+    return task.equals(queue.task) || (!task.isEmpty() && queue.task.equals(JobQueue.ANY_TASK));
   }
 
   private Lease deliver(EnqueueRequest request, int attempt, ByteString checkpoint) {
