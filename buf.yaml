@@ -15,7 +15,7 @@ breaking:
     # AdminService may still change; see docs/reference/compatibility.md.
     - proto/queuebox/v1/admin_service.proto
   except:
-    # These rules also reject setting an option for the first time. TestProtoFileOptions checks the
+    # These rules also reject setting an option for the first time. TestConvert_ProtoFileOptions checks the
     # values instead.
     - FILE_SAME_CSHARP_NAMESPACE
     - FILE_SAME_JAVA_MULTIPLE_FILES

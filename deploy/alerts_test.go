@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestEveryAlertHasATestAndARunbook(t *testing.T) {
+func TestAlerts_EveryAlertHasATestAndARunbook(t *testing.T) {
 	names := func(pattern, file string) map[string]bool {
 		found := map[string]bool{}
 		for _, m := range regexp.MustCompile("(?m)"+pattern).FindAllStringSubmatch(read(t, file), -1) {

@@ -51,7 +51,7 @@ func parseServe(t *testing.T, env, args []string) config.Options {
 }
 
 // This test runs the binary as the image would. The workflow's "image" job runs the real image.
-func TestDocumentedDockerRun(t *testing.T) {
+func TestContainer_DocumentedDockerRun(t *testing.T) {
 	need.Slow(t, "builds the server")
 	dockerfile, guide := read(t, "Dockerfile"), read(t, "docs/guides/deploy.md")
 	line := matches(t, `^(docker run .*)`, guide)[0]
@@ -82,7 +82,7 @@ func TestDocumentedDockerRun(t *testing.T) {
 	require.FileExists(t, filepath.Join(server.Dir, "queuebox.db"), "the database must be on the volume")
 }
 
-func TestComposePublishesDatabasePortsOnRequest(t *testing.T) {
+func TestContainer_ComposePublishesDatabasePortsOnRequest(t *testing.T) {
 	const override = "deploy/compose-database-ports.yml"
 	var base, ports compose
 	decode(t, &base, "docker-compose.yml")

@@ -164,7 +164,7 @@ func TestComposeProfiles(t *testing.T) {
 	require.Equal(t, "2048", mssql.Environment["MSSQL_MEMORY_LIMIT_MB"])
 }
 
-func TestPrometheusScrapesTheServer(t *testing.T) {
+func TestDeploy_PrometheusScrapesTheServer(t *testing.T) {
 	var c compose
 	decode(t, &c, "docker-compose.yml")
 	var p struct {
@@ -192,7 +192,7 @@ type step struct {
 	Run  string `yaml:"run"`
 }
 
-func TestDockerfileAndWorkflow(t *testing.T) {
+func TestDeploy_DockerfileAndWorkflow(t *testing.T) {
 	match := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(read(t, "go.mod"))
 	require.Len(t, match, 2)
 	dockerfile := read(t, "Dockerfile")

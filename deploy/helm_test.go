@@ -84,7 +84,7 @@ func TestHelmLint(t *testing.T) {
 	shell(t, ".", "helm lint --strict helm/queuebox")
 }
 
-func TestHelmDefaultsAreSecure(t *testing.T) {
+func TestHelm_DefaultsAreSecure(t *testing.T) {
 	manifests := render(t, "")
 	require.Contains(t, manifests, "Service")
 	require.Contains(t, manifests, "PodDisruptionBudget")
@@ -105,7 +105,7 @@ func TestHelmDefaultsAreSecure(t *testing.T) {
 	}
 }
 
-func TestHelmRejectsImageTag(t *testing.T) {
+func TestHelm_RejectsImageTag(t *testing.T) {
 	render(t, "--set image=queuebox:v1")
 	require.Contains(t, shell(t, ".", `! helm template q helm/queuebox --kube-version 1.30.0 --set image.tag=v1`), "image must be a string")
 }
@@ -120,7 +120,7 @@ func TestHelmOptions(t *testing.T) {
 	}
 }
 
-func TestHelmPassesPodValuesToBothPods(t *testing.T) {
+func TestHelm_PassesPodValuesToBothPods(t *testing.T) {
 	values := filepath.Join(t.TempDir(), "values.yaml")
 	require.NoError(t, os.WriteFile(values, []byte(`
 serviceAccountName: database-user
@@ -157,7 +157,7 @@ volumeMounts: [{name: ca, mountPath: /ca}]
 	}
 }
 
-func TestHelmRefusesUnknownValues(t *testing.T) {
+func TestHelm_RefusesUnknownValues(t *testing.T) {
 	need.Program(t, "helm")
 	for value, want := range map[string]string{
 		"replicaCount=3":                           "replicaCount",
@@ -170,14 +170,14 @@ func TestHelmRefusesUnknownValues(t *testing.T) {
 	}
 }
 
-func TestHelmExposesHTTP(t *testing.T) {
+func TestHelm_ExposesHTTP(t *testing.T) {
 	p := render(t, "--namespace ns --set 'http.expose=true,http.hosts={queue.example}'")["Deployment"].Spec.Template.Spec
 	o := parseServe(t, p.env(t), p.Containers[0].Args)
 	require.Equal(t, "0.0.0.0:7422", o.HTTPListen)
 	require.Regexp(t, `,\w+\.ns\.svc,.*,queue\.example$`, o.HTTPHosts)
 }
 
-func TestHelmMountsServiceAccountTokenOnRequest(t *testing.T) {
+func TestHelm_MountsServiceAccountTokenOnRequest(t *testing.T) {
 	for flags, want := range map[string]bool{"": false, "--set mountServiceAccountToken=true": true} {
 		manifests := render(t, flags)
 		require.Equal(t, &want, manifests["Deployment"].Spec.Template.Spec.MountToken)
@@ -185,14 +185,14 @@ func TestHelmMountsServiceAccountTokenOnRequest(t *testing.T) {
 	}
 }
 
-func TestHelmMountsRelayConfig(t *testing.T) {
+func TestHelm_MountsRelayConfig(t *testing.T) {
 	const file = "/etc/queuebox/config/queuebox.yaml"
 	p := render(t, "--set secrets.config=relay")["Deployment"].Spec.Template.Spec
 	require.Subset(t, p.Containers[0].Args, []string{"--config=" + file, "--inbox-listen=0.0.0.0:7423"})
 	require.Equal(t, "relay/queuebox.yaml", p.source(file))
 }
 
-func TestHelmMigrationJob(t *testing.T) {
+func TestHelm_MigrationJob(t *testing.T) {
 	need.Slow(t, "builds the server")
 	job := render(t, "--set secrets.migration=owner,options.max-conns=5")["Job"]
 	require.Equal(t, "pre-install,pre-upgrade", job.Metadata.Annotations["helm.sh/hook"])
@@ -206,7 +206,7 @@ func TestHelmMigrationJob(t *testing.T) {
 	require.Contains(t, out, "schema version 0 ->")
 }
 
-func TestKEDAExampleReadsTheDemandOfAnyQueue(t *testing.T) {
+func TestHelm_KEDAExampleReadsTheDemandOfAnyQueue(t *testing.T) {
 	need.Slow(t, "builds the server")
 	example := read(t, "deploy/helm/keda.yaml")
 	require.NoError(t, yaml.Unmarshal([]byte(example), new(manifest)))

@@ -21,12 +21,12 @@ func requireQuiet(t *testing.T, program string, args ...string) {
 
 // The linters that actionlint can call are disabled, so that the result does not depend on which
 // of them are installed.
-func TestWorkflowPassesActionlint(t *testing.T) {
+func TestLint_WorkflowPassesActionlint(t *testing.T) {
 	requireQuiet(t, "actionlint", "-shellcheck=", "-pyflakes=", ".github/workflows/ci.yml")
 }
 
 // Each profile must be valid on its own: a service cannot depend on one that its profile omits.
-func TestComposeAcceptsEveryProfile(t *testing.T) {
+func TestLint_ComposeAcceptsEveryProfile(t *testing.T) {
 	var c compose
 	decode(t, &c, "docker-compose.yml")
 	profiles := map[string]bool{}

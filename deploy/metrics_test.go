@@ -11,7 +11,7 @@ import (
 
 // The metrics page defines which metrics are stable. Other tests check that it lists exactly the
 // metrics that the server exports.
-func TestAlertsAndDashboardUseOnlyStableMetrics(t *testing.T) {
+func TestMetrics_AlertsAndDashboardUseOnlyStableMetrics(t *testing.T) {
 	stability := map[string]string{}
 	row := regexp.MustCompile("(?m)^\\| `(\\w+)` \\| ([^|]*) \\|")
 	for _, m := range row.FindAllStringSubmatch(read(t, "docs/reference/metrics.md"), -1) {

@@ -25,7 +25,7 @@ func shell(t *testing.T, dir, script string, args ...string) string {
 	return string(out)
 }
 
-func TestReleaseIsReproducible(t *testing.T) {
+func TestRelease_IsReproducible(t *testing.T) {
 	need.Slow(t, "builds two releases")
 	for _, tool := range []string{"goreleaser", "syft", "git", "make", "sha256sum", "python3"} {
 		need.Program(t, tool)
@@ -61,7 +61,7 @@ func TestReleaseIsReproducible(t *testing.T) {
 	}
 }
 
-func TestReleaseNamesAMissingTool(t *testing.T) {
+func TestRelease_NamesAMissingTool(t *testing.T) {
 	out := shell(t, "..", `! PATH=$1 "$BASH" scripts/release v1 all`, t.TempDir())
 	require.Contains(t, out, "goreleaser is not on PATH. Install")
 }

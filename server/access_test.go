@@ -37,9 +37,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestA5RoleMatrix calls every RPC in the service descriptors with every role. Each role is granted
+// TestAccess_RoleMatrix calls every RPC in the service descriptors with every role. Each role is granted
 // on "mine.*". The table in docs/reference/access.md gives the expected outcomes.
-func TestA5RoleMatrix(t *testing.T) {
+//
+// Rules: A5
+func TestAccess_RoleMatrix(t *testing.T) {
 	t.Parallel()
 	for _, transport := range []string{"gRPC", "JSON", "raw"} {
 		t.Run(transport, func(t *testing.T) {
@@ -100,7 +102,8 @@ func testRoleMatrix(t *testing.T, transport string) {
 	require.NotRegexp(t, `level=(INFO|WARN) msg="finished call".*(PermissionDenied|Unauthenticated)`, h.log.String(), "only the audit log is rate limited")
 }
 
-func TestA20WhoAmIDescribesTheCaller(t *testing.T) {
+// Rules: A20
+func TestAccess_WhoAmIDescribesTheCaller(t *testing.T) {
 	t.Parallel()
 	h := serveRoles(t, func(c *Config) { c.PrincipalLimits = auth.Limits{Rate: 1000, Waiters: 7} })
 	for role, grants := range map[string]string{"none": "", "operator": `"grants": ["operator:mine.*"],`} {
@@ -116,7 +119,8 @@ func TestA20WhoAmIDescribesTheCaller(t *testing.T) {
 	}
 }
 
-func TestA9AuthFileChangeIsAudited(t *testing.T) {
+// Rules: A9
+func TestAccess_AuthFileChangeIsAudited(t *testing.T) {
 	t.Parallel()
 	h := serveRoles(t)
 	require.NotContains(t, h.log.String(), "ChangeAccess")
@@ -128,7 +132,8 @@ func TestA9AuthFileChangeIsAudited(t *testing.T) {
 	}
 }
 
-func TestA10RateLimitErrorHasRetryInfo(t *testing.T) {
+// Rules: A10
+func TestAccess_RateLimitErrorHasRetryInfo(t *testing.T) {
 	h := serveRoles(t, func(c *Config) { c.PrincipalLimits.Rate = 1e-6 })
 	_, err := h.GetServerInfo(h.as("worker"), &queueboxv1.GetServerInfoRequest{})
 	require.NoError(t, err)
@@ -317,7 +322,8 @@ func requestJSON(d protoreflect.MessageDescriptor, to target) string {
 	return "{" + strings.Join(fields, ",") + "}"
 }
 
-func TestM10FailedReloadOfTheAuthFileIsExplained(t *testing.T) {
+// Rules: M10
+func TestAccess_FailedReloadOfTheAuthFileIsExplained(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	_, err := authn.CreateToken(path, "eve", []auth.Grant{{Role: auth.Admin, Pattern: "*"}}, time.Time{})
 	require.NoError(t, err)

@@ -297,7 +297,7 @@ func make1001[T any](x *T) []*T {
 	return out
 }
 
-func TestBadInputsAreRefusedAndChangeNothing(t *testing.T) {
+func TestBadInputs_AreRefusedAndChangeNothing(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "first")
 	h.enqueue("other", "x")
@@ -327,7 +327,8 @@ func TestBadInputsAreRefusedAndChangeNothing(t *testing.T) {
 	require.NotEqual(t, before, h.dump())
 }
 
-func TestS11InvalidItemsFailIndividually(t *testing.T) {
+// Rules: S11
+func TestBadInput_InvalidItemsFailIndividually(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()

@@ -16,7 +16,8 @@ func counts(response jsonValue) string {
 	return response.text("batch")
 }
 
-func TestF1F3F4CallbackFollowsItsBatch(t *testing.T) {
+// Rules: F1, F3, F4
+func TestBatches_CallbackFollowsItsBatch(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		const batch = `{$q, "batch_key": "b"}`
 		c.refuses("BATCH_NOT_FOUND", "producer", "GetBatch", batch)
@@ -52,7 +53,8 @@ func TestF1F3F4CallbackFollowsItsBatch(t *testing.T) {
 	})
 }
 
-func TestF7CancelledBatchRunsNoCallback(t *testing.T) {
+// Rules: F7
+func TestBatches_CancelledBatchRunsNoCallback(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		const batch = `{$q, "batch_key": "b"}`
 		c.refuses("BATCH_NOT_FOUND", "producer", "CancelBatch", batch)
@@ -90,7 +92,8 @@ func TestF7CancelledBatchRunsNoCallback(t *testing.T) {
 	})
 }
 
-func TestF8ImportLeavesBatchesBehind(t *testing.T) {
+// Rules: F8
+func TestBatches_ImportLeavesBatchesBehind(t *testing.T) {
 	c := jsonClient{serveRoles(t)}
 	c.call("producer", "BatchEnqueue", `{"requests": [
 		{$q, "batch_key": "b", "group_key": "g", "idempotency_key": "member"}, {$q, "after_batch": "b", "idempotency_key": "callback"}
@@ -108,7 +111,8 @@ func TestF8ImportLeavesBatchesBehind(t *testing.T) {
 	c.refuses("BATCH_NOT_FOUND", "observer", "GetBatch", `{"queue": "mine.new", "batch_key": "b"}`)
 }
 
-func TestM11MemberWithAnEditedKeyIsANewMessage(t *testing.T) {
+// Rules: M11
+func TestBatches_MemberWithAnEditedKeyIsANewMessage(t *testing.T) {
 	c := jsonClient{serveRoles(t)}
 	c.call("producer", "Enqueue", `{$q, "group_key": "g", "idempotency_key": "first"}`)
 	edited := strings.Replace(c.call("admin", "ExportMessages", `{$q}`).text("messages"), "first", "second", 1)

@@ -58,7 +58,8 @@ func (h *harness) redrive(req *queueboxv1.RedriveMessagesRequest) *queueboxv1.Re
 	}
 }
 
-func TestO7RedriveWakesAWaiter(t *testing.T) {
+// Rules: O7
+func TestBulk_RedriveWakesAWaiter(t *testing.T) {
 	h := serve(t)
 	const n = 3
 	const wakeups = `queuebox_claim_statements_total{cause="wake"}`
@@ -117,7 +118,7 @@ func TestRedriveSpread(t *testing.T) {
 	}
 }
 
-func TestBulkReturnsPartialResultBeforeDeadline(t *testing.T) {
+func TestBulk_ReturnsPartialResultBeforeDeadline(t *testing.T) {
 	need.Slow(t, "processes 2,500 messages")
 	for _, method := range []faults.Method{faults.Redrive, faults.Purge} {
 		t.Run(method.String(), func(t *testing.T) {
@@ -157,7 +158,9 @@ func (h *harness) bulk(ctx context.Context, method faults.Method, dryRun bool) (
 
 // A redrive or purge returns an error if its first storage call fails. If a later call fails, it
 // returns the number of messages processed so far.
-func TestD3BulkReportsProgressAfterFailure(t *testing.T) {
+//
+// Rules: D3
+func TestBulk_ReportsProgressAfterFailure(t *testing.T) {
 	for _, method := range []faults.Method{faults.Redrive, faults.Purge} {
 		t.Run(method.String(), func(t *testing.T) {
 			withFakeClock(t, func(t *testing.T, h *harness) {
@@ -185,7 +188,7 @@ func TestD3BulkReportsProgressAfterFailure(t *testing.T) {
 	}
 }
 
-func TestBulkStopsOnDrain(t *testing.T) {
+func TestBulk_StopsOnDrain(t *testing.T) {
 	const n = 600 // three storage calls
 	h := serve(t, func(c *Config) { c.DrainTimeout = time.Minute })
 	h.addDead(n)
@@ -200,7 +203,7 @@ func TestBulkStopsOnDrain(t *testing.T) {
 	require.Less(t, count, int64(n))
 }
 
-func TestBulkLimitReachedIsExact(t *testing.T) {
+func TestBulk_LimitReachedIsExact(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
 		h.addDead(10)
 		for _, c := range []struct {

@@ -18,7 +18,8 @@ func (h *harness) createBounded(name string, n int64) {
 	require.NoError(h.t, err)
 }
 
-func TestL3FullQueueRejectsEnqueue(t *testing.T) {
+// Rules: L3
+func TestCapacity_FullQueueRejectsEnqueue(t *testing.T) {
 	h := serve(t)
 	h.createBounded("q", 3)
 	for range 3 {
@@ -50,7 +51,8 @@ func TestL3FullQueueRejectsEnqueue(t *testing.T) {
 	requireReason(t, err, codes.ResourceExhausted, "QUEUE_FULL")
 }
 
-func TestL3ConcurrentProducers(t *testing.T) {
+// Rules: L3
+func TestCapacity_ConcurrentProducers(t *testing.T) {
 	h := serve(t)
 	h.createBounded("q", 20)
 	var ok, full atomic.Int64

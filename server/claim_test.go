@@ -30,7 +30,8 @@ func (h *harness) startClaim(ctx context.Context, r *queueboxv1.ClaimRequest) <-
 	return ch
 }
 
-func TestC17EmptyReasons(t *testing.T) {
+// Rules: C17
+func TestClaim_EmptyReasons(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
 		reason := func(r *queueboxv1.ClaimRequest) queueboxv1.EmptyReason {
 			out, err := h.Claim(h.ctx(), r)
@@ -69,7 +70,7 @@ func TestC17EmptyReasons(t *testing.T) {
 	})
 }
 
-func TestResumeWakesWaitingClaims(t *testing.T) {
+func TestClaim_ResumeWakesWaitingClaims(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	_, err := h.PauseQueue(h.ctx(), &queueboxv1.PauseQueueRequest{Queue: "q"})
@@ -82,7 +83,8 @@ func TestResumeWakesWaitingClaims(t *testing.T) {
 	require.Len(t, c.out.GetMessages(), 1)
 }
 
-func TestW1ClaimOnAnUnknownQueueIsServedByItsFirstEnqueue(t *testing.T) {
+// Rules: W1
+func TestClaim_OnAnUnknownQueueIsServedByItsFirstEnqueue(t *testing.T) {
 	h := serve(t)
 	ch := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 600_000})
 	id := h.enqueue("q", "x")
@@ -92,7 +94,8 @@ func TestW1ClaimOnAnUnknownQueueIsServedByItsFirstEnqueue(t *testing.T) {
 	require.InDelta(t, 600_000, c.out.GetMessages()[0].GetLeaseRemainingMs(), 30_000)
 }
 
-func TestC8LeaseIsCheckedWhenQueueIsCreated(t *testing.T) {
+// Rules: C8
+func TestClaim_LeaseIsCheckedWhenQueueIsCreated(t *testing.T) {
 	h := serve(t)
 	ch := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 5})
 	h.enqueue("q", "x")
@@ -102,7 +105,9 @@ func TestC8LeaseIsCheckedWhenQueueIsCreated(t *testing.T) {
 
 // The client cancels during the claim statement. The message must become ready again, and the claim
 // must not count as a delivery attempt.
-func TestC15CancelledClaimIsUnclaimed(t *testing.T) {
+//
+// Rules: C15
+func TestClaim_CancelledClaimIsUnclaimed(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -125,14 +130,15 @@ func TestC15CancelledClaimIsUnclaimed(t *testing.T) {
 	h.eventually("the unclaim is counted", func() bool { return h.metric(`queuebox_unclaims_total{result="unclaimed"} 1`) })
 }
 
-func TestTooManyWaitersAreRefused(t *testing.T) {
+func TestClaim_TooManyWaitersAreRefused(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxWaiters = 1 })
 	h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	_, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q"})
 	require.Positive(t, requireReason(t, err, codes.ResourceExhausted, "TOO_MANY_WAITERS").retry)
 }
 
-func TestC13MaxBytes(t *testing.T) {
+// Rules: C13
+func TestClaim_MaxBytes(t *testing.T) {
 	h := serve(t)
 	for range 5 {
 		h.enqueue("q", "0123456789")
@@ -145,7 +151,8 @@ func TestC13MaxBytes(t *testing.T) {
 	require.Len(t, out.GetMessages(), 1, "one message is always allowed")
 }
 
-func TestD11ResponsesIncludeServerTime(t *testing.T) {
+// Rules: D11
+func TestClaim_ResponsesIncludeServerTime(t *testing.T) {
 	h := serve(t)
 	enq, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})
 	require.NoError(t, err)
@@ -194,7 +201,7 @@ func TestD11ResponsesIncludeServerTime(t *testing.T) {
 	require.True(t, done.GetAlreadySettled(), "S5")
 }
 
-func TestDeliveryNamesItsTask(t *testing.T) {
+func TestClaim_DeliveryNamesItsTask(t *testing.T) {
 	h := serve(t)
 	_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", Attributes: map[string]string{"queuebox-task": "resize"}})
 	require.NoError(t, err)

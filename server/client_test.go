@@ -39,7 +39,7 @@ func runWorker(ctx context.Context, client *queuebox.Client, handle func()) <-ch
 	return done
 }
 
-func TestClientWaitsForRunAndEndsWithIt(t *testing.T) {
+func TestClient_WaitsForRunAndEndsWithIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queuebox.db")})
 		require.NoError(t, err)
@@ -76,7 +76,7 @@ func TestClientWaitsForRunAndEndsWithIt(t *testing.T) {
 	})
 }
 
-func TestClientHasFullAccessUnlessItHasAToken(t *testing.T) {
+func TestClient_HasFullAccessUnlessItHasAToken(t *testing.T) {
 	t.Setenv("QUEUEBOX_TOKEN", "meant-for-another-server")
 	t.Setenv("QUEUEBOX_SERVER_TLS", "true")
 	ca := testcert.NewCA(t)
@@ -110,7 +110,7 @@ func TestClientHasFullAccessUnlessItHasAToken(t *testing.T) {
 	require.ErrorIs(t, err, queuebox.ErrUnauthenticated)
 }
 
-func TestListenersRejectTheInProcessToken(t *testing.T) {
+func TestClient_ListenersRejectTheInProcessToken(t *testing.T) {
 	h := serveRoles(t)
 	_, err := h.inProcess().Enqueue(h.ctx(), "q", queuebox.NewMessage{})
 	require.NoError(t, err)
@@ -120,7 +120,7 @@ func TestListenersRejectTheInProcessToken(t *testing.T) {
 	requireReason(t, err, codes.Unauthenticated, "UNAUTHENTICATED")
 }
 
-func TestClientIsExemptFromConnectionLimitsAndAge(t *testing.T) {
+func TestClient_IsExemptFromConnectionLimitsAndAge(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
 		t.Helper()
 		h.enqueue("q", `"takes the only connection"`)
@@ -144,7 +144,7 @@ func TestClientIsExemptFromConnectionLimitsAndAge(t *testing.T) {
 	})
 }
 
-func TestClientWorkerFinishesItsMessageDuringShutdown(t *testing.T) {
+func TestClient_WorkerFinishesItsMessageDuringShutdown(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
 		t.Helper()
 		h.enqueue("q", `"hello"`)
@@ -165,7 +165,7 @@ func TestClientWorkerFinishesItsMessageDuringShutdown(t *testing.T) {
 	}, func(c *Config) { c.DrainTimeout = 20 * time.Second })
 }
 
-func TestDrainTimeoutAbortsInProcessCalls(t *testing.T) {
+func TestClient_DrainTimeoutAbortsInProcessCalls(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
 		t.Helper()
 		watch, err := healthpb.NewHealthClient(h.inProcess().Conn()).Watch(t.Context(), &healthpb.HealthCheckRequest{})
@@ -177,7 +177,7 @@ func TestDrainTimeoutAbortsInProcessCalls(t *testing.T) {
 	})
 }
 
-func TestServerKeepsNothingForAbsentOrClosedClients(t *testing.T) {
+func TestClient_ServerKeepsNothingForAbsentOrClosedClients(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "")
 	require.Nil(t, h.server.local.server)

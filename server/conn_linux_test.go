@@ -24,7 +24,7 @@ func (l recordingListener) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-func TestConnectionsHaveTCPUserTimeout(t *testing.T) {
+func TestConn_ConnectionsHaveTCPUserTimeout(t *testing.T) {
 	const tcpUserTimeout = 0x12 // from linux/tcp.h
 	h := serve(t)
 	cfg := DefaultConfig()

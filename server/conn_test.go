@@ -14,7 +14,9 @@ import (
 
 // Closing a slow stream must not close its connection, which behind a proxy also carries the
 // streams of other clients.
-func TestT4SlowStreamLeavesItsConnectionOpen(t *testing.T) {
+//
+// Rules: T4
+func TestConn_SlowStreamLeavesItsConnectionOpen(t *testing.T) {
 	need.Slow(t, "waits for the 10 s send timeout")
 	h := serve(t)
 	neighbor := h.openHeartbeat()

@@ -16,7 +16,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestNewAppliesOptionsAndRegisterer(t *testing.T) {
+func TestEmbed_NewAppliesOptionsAndRegisterer(t *testing.T) {
 	h := serve(t)
 	reg, cfg := prometheus.NewRegistry(), DefaultConfig()
 	cfg.Store, cfg.Registry = h.faults, prometheus.WrapRegistererWithPrefix("app_", reg)

@@ -17,7 +17,9 @@ import (
 )
 
 // During an outage every RPC returns UNAVAILABLE with a retry delay. Leases survive the outage.
-func TestD3DatabaseOutage(t *testing.T) {
+//
+// Rules: D3
+func TestErrors_DatabaseOutage(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -70,7 +72,9 @@ func TestD3DatabaseOutage(t *testing.T) {
 
 // If a request commits but the database's acknowledgment is lost, a retry returns the result of the
 // original request.
-func TestD8OutcomeUnknown(t *testing.T) {
+//
+// Rules: D8
+func TestErrors_OutcomeUnknown(t *testing.T) {
 	h := serve(t)
 	enqueue := &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), IdempotencyKey: "k"}
 	h.enqueue("q", "creates the queue")
@@ -188,7 +192,7 @@ func TestReasonTrailer(t *testing.T) {
 	require.Equal(t, []string{"INVALID_ARGUMENT"}, stream.Trailer().Get("queuebox-reason"))
 }
 
-func TestErrorDetailsFitInTheHeadersOfEveryClient(t *testing.T) {
+func TestError_DetailsFitInTheHeadersOfEveryClient(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	_, err := h.UpdateQueue(h.ctx(), &queueboxv1.UpdateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q"}, ResetSettings: make([]string, 30)})

@@ -10,7 +10,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestEmptyFilterConditionsAreRefused(t *testing.T) {
+func TestFilter_EmptyFilterConditionsAreRefused(t *testing.T) {
 	t.Parallel()
 	h := serve(t)
 	h.addDead(1)
@@ -62,7 +62,7 @@ func TestEmptyFilterConditionsAreRefused(t *testing.T) {
 	require.EqualValues(t, 1, h.redrive(&queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: allDead, All: true}).GetMessageCount())
 }
 
-func TestContradictoryConditionsAreRefused(t *testing.T) {
+func TestFilter_ContradictoryConditionsAreRefused(t *testing.T) {
 	t.Parallel()
 	h := serve(t)
 	h.addDead(1)

@@ -57,7 +57,7 @@ const (
 )
 
 // With static flow-control windows, sequential calls cause no PING or WINDOW_UPDATE frames.
-func TestSequentialCallsSendNoPing(t *testing.T) {
+func TestFlowControl_SequentialCallsSendNoPing(t *testing.T) {
 	h := serve(t)
 	var frames *frameCounter
 	conn, err := grpc.NewClient(h.addr, grpc.WithTransportCredentials(insecure.NewCredentials()),

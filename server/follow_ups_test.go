@@ -10,7 +10,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestS10FollowUps(t *testing.T) {
+// Rules: S10
+func TestFollowUps(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -45,7 +46,8 @@ func TestS10FollowUps(t *testing.T) {
 	require.Contains(t, body, `queuebox_enqueue_duplicates_total{queue="next"} 1`)
 }
 
-func TestS10FollowUpToMissingQueue(t *testing.T) {
+// Rules: S10
+func TestFollowUp_ToMissingQueue(t *testing.T) {
 	h := serve(t, func(c *Config) { c.CreateQueues = false })
 	_, err := h.CreateQueue(h.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q"}})
 	require.NoError(t, err)
@@ -68,7 +70,8 @@ func TestS10FollowUpToMissingQueue(t *testing.T) {
 	require.Empty(t, empty.GetMessages(), "nothing was enqueued")
 }
 
-func TestW3DelayedFollowUpWakesWaiter(t *testing.T) {
+// Rules: W3
+func TestFollowUps_DelayedFollowUpWakesWaiter(t *testing.T) {
 	h := serve(t)
 	for range 5 {
 		h.enqueue("q", "x")

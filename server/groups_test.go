@@ -116,7 +116,8 @@ func (c jsonClient) take() (m jsonValue, claim string) {
 
 func base64Of(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 
-func TestG1G4GroupsTakeTurns(t *testing.T) {
+// Rules: G1, G4
+func TestGroups_TakeTurns(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		c.call("admin", "CreateQueue", `{"queue": {$q, "max_in_flight_per_group": 1, "group_overrides": {"vip": {"max_in_flight": 2}}}}`)
 		var last string
@@ -150,7 +151,8 @@ func TestG1G4GroupsTakeTurns(t *testing.T) {
 	})
 }
 
-func TestG5GroupSettings(t *testing.T) {
+// Rules: G5
+func TestGroup_Settings(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		require.Equal(t, "true", c.call("worker", "DeclareQueue", `{$q, "max_in_flight_per_group": 3, "max_claims_per_second_per_group": 0.5}`).text("applied"))
 
@@ -184,7 +186,7 @@ func TestG5GroupSettings(t *testing.T) {
 	})
 }
 
-func TestListQueuesFitsOverridesInAResponse(t *testing.T) {
+func TestGroups_ListQueuesFitsOverridesInAResponse(t *testing.T) {
 	h, overrides := serve(t), map[string]*queueboxv1.GroupLimit{}
 	for i := range api.MaxGroupOverrides {
 		overrides[fmt.Sprintf("%0255d", i)] = &queueboxv1.GroupLimit{MaxInFlight: 1}
@@ -204,7 +206,8 @@ func TestListQueuesFitsOverridesInAResponse(t *testing.T) {
 	require.Equal(t, queues, listed)
 }
 
-func TestG4InvalidCombinationsStoreNothing(t *testing.T) {
+// Rules: G4
+func TestGroups_InvalidCombinationsStoreNothing(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		long := strings.Repeat("x", api.MaxNameBytes+1)
 		for options, field := range map[string]string{
@@ -238,7 +241,8 @@ func TestG4InvalidCombinationsStoreNothing(t *testing.T) {
 	})
 }
 
-func TestG7OverridePausesOneGroup(t *testing.T) {
+// Rules: G7
+func TestGroups_OverridePausesOneGroup(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		q := c.call("admin", "CreateQueue", `{"queue": {$q, "group_overrides": {"a": {"paused": true}}}}`)
 		require.JSONEq(t, `{"a": {"paused": true}}`, q.text("queue.groupOverrides"))
@@ -253,7 +257,8 @@ func TestG7OverridePausesOneGroup(t *testing.T) {
 	})
 }
 
-func TestDB1DB2ReplacementIsReported(t *testing.T) {
+// Rules: DB1, DB2
+func TestGroups_ReplacementIsReported(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		old := c.call("producer", "Enqueue", `{$q, "ordering_key": "k", "delay_ms": 3600000}`).text("messageId")
 		const replace = `{$q, "ordering_key": "k", "replace_pending": true, "available_time": "2100-01-01T00:00:00Z", "max_delay_ms": 1}`
@@ -267,7 +272,7 @@ func TestDB1DB2ReplacementIsReported(t *testing.T) {
 	})
 }
 
-func TestRawEnqueueAcceptsFlowOptions(t *testing.T) {
+func TestGroups_RawEnqueueAcceptsFlowOptions(t *testing.T) {
 	h := serve(t)
 	require.Equal(t, "require_success", h.post(rawPath+"?after_batch=b&require_success=yes", "x").Field)
 	for _, query := range []string{"group_key=g&batch_key=b&batch_queue=q", "after_batch=b&require_success=true", "ordering_key=k", "ordering_key=k&replace_pending=true&max_delay_ms=5"} {
@@ -281,7 +286,8 @@ func TestRawEnqueueAcceptsFlowOptions(t *testing.T) {
 	require.EqualValues(t, 5, ms[0].Flow.MaxDelayMillis)
 }
 
-func TestCP1CP2CP3CheckpointReachesTheNextAttempt(t *testing.T) {
+// Rules: CP1, CP2, CP3
+func TestGroups_CheckpointReachesTheNextAttempt(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		id := c.call("producer", "Enqueue", `{$q}`).text("messageId")
 		_, claim := c.take()
@@ -313,7 +319,8 @@ func TestCP1CP2CP3CheckpointReachesTheNextAttempt(t *testing.T) {
 	})
 }
 
-func TestCP1ClaimResponseAllowsForCheckpoints(t *testing.T) {
+// Rules: CP1
+func TestGroups_ClaimResponseAllowsForCheckpoints(t *testing.T) {
 	h := serve(t)
 	const n = 300 // their checkpoints exceed the 4 MiB that the client accepts
 	h.enqueueMany(n)

@@ -29,7 +29,9 @@ import (
 func containsLine(page, line string) bool { return slices.Contains(strings.Split(page, "\n"), line) }
 
 // An outage or an unsupported schema affects readiness but not liveness.
-func TestD7ReadinessFollowsTheDatabase(t *testing.T) {
+//
+// Rules: D7
+func TestHealth_ReadinessFollowsTheDatabase(t *testing.T) {
 	h := serve(t)
 	client := healthpb.NewHealthClient(h.conn)
 	check := func(want healthpb.HealthCheckResponse_ServingStatus, code int, text string) {
@@ -54,7 +56,8 @@ func TestD7ReadinessFollowsTheDatabase(t *testing.T) {
 	check(healthpb.HealthCheckResponse_SERVING, 200, "ok")
 }
 
-func TestD7LogNamesEachCause(t *testing.T) {
+// Rules: D7
+func TestHealth_LogNamesEachCause(t *testing.T) {
 	h := serve(t)
 	for _, cause := range []error{syscall.ECONNREFUSED, &storage.CauseError{Cause: "read-only", Err: errors.New("secret")}} {
 		h.faults.Inject(faults.Ready, faults.Fault{Err: fmt.Errorf("%w: secret: %w", storage.ErrUnavailable, cause)})
@@ -68,7 +71,7 @@ func TestD7LogNamesEachCause(t *testing.T) {
 	}
 }
 
-func TestHealthChecksAreQuiet(t *testing.T) {
+func TestHealth_ChecksAreQuiet(t *testing.T) {
 	h := serve(t)
 	_, err := healthpb.NewHealthClient(h.conn).Check(h.ctx(), &healthpb.HealthCheckRequest{Service: "no such service"})
 	require.Error(t, err)
@@ -76,7 +79,7 @@ func TestHealthChecksAreQuiet(t *testing.T) {
 	require.NotRegexp(t, `level=(INFO|WARN|ERROR) msg="finished call" .*grpc.method=Check`, h.log.String())
 }
 
-func TestReflectionNamesTheServices(t *testing.T) {
+func TestHealth_ReflectionNamesTheServices(t *testing.T) {
 	h := serve(t)
 	stream, err := reflectionpb.NewServerReflectionClient(h.conn).ServerReflectionInfo(h.ctx())
 	require.NoError(t, err)
@@ -132,7 +135,7 @@ func TestMetricsPage(t *testing.T) {
 	require.Equal(t, slices.Compact(scraped), documented)
 }
 
-func TestQueueLabelsAreBounded(t *testing.T) {
+func TestHealth_QueueLabelsAreBounded(t *testing.T) {
 	h := serve(t, func(c *Config) { c.QueueLabels = 2 })
 	for _, q := range []string{"a", "b", "c", "d", "a"} {
 		h.enqueue(q, "x")
@@ -159,7 +162,7 @@ func TestServesOnce(t *testing.T) {
 	require.ErrorContains(t, h.server.Serve(t.Context(), lis), "once")
 }
 
-func TestConfigIsChecked(t *testing.T) {
+func TestHealth_ConfigIsChecked(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"no store":               func(*Config) {},
 		"no logger":              func(c *Config) { c.Logger = nil },
@@ -181,7 +184,8 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-func TestD22FullDiskKeepsServerReady(t *testing.T) {
+// Rules: D22
+func TestHealth_FullDiskKeepsServerReady(t *testing.T) {
 	h := serve(t)
 	enqueue := func() error {
 		_, err := queueboxv1.NewProducerServiceClient(h.conn).Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})

@@ -15,7 +15,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestT1HeartbeatRespondsOncePerRequest(t *testing.T) {
+// Rules: T1
+func TestHeartbeat_RespondsOncePerRequest(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -54,7 +55,8 @@ func TestT1HeartbeatRespondsOncePerRequest(t *testing.T) {
 	require.ErrorIs(t, err, io.EOF, "a half-close ends the stream with OK")
 }
 
-func TestT1HeartbeatOpensBeforeItsFirstRequest(t *testing.T) {
+// Rules: T1
+func TestHeartbeat_OpensBeforeItsFirstRequest(t *testing.T) {
 	h := serve(t)
 	stream, err := h.Heartbeat(h.ctx())
 	require.NoError(t, err)
@@ -66,7 +68,7 @@ func TestT1HeartbeatOpensBeforeItsFirstRequest(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestHeartbeatBadRequestEndsTheStream(t *testing.T) {
+func TestHeartbeat_BadRequestEndsTheStream(t *testing.T) {
 	h := serve(t)
 	for name, tc := range map[string]struct {
 		req   *queueboxv1.HeartbeatRequest
@@ -92,7 +94,7 @@ func TestHeartbeatBadRequestEndsTheStream(t *testing.T) {
 }
 
 // A storage failure is reported on the item and leaves the stream open.
-func TestHeartbeatSurvivesStorageFailure(t *testing.T) {
+func TestHeartbeat_SurvivesStorageFailure(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -107,7 +109,8 @@ func TestHeartbeatSurvivesStorageFailure(t *testing.T) {
 	}
 }
 
-func TestT2BreakingTheStreamChangesNoLease(t *testing.T) {
+// Rules: T2
+func TestHeartbeat_BreakingTheStreamChangesNoLease(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -130,7 +133,8 @@ func TestT2BreakingTheStreamChangesNoLease(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestT5DrainSignalsHeartbeatStreams(t *testing.T) {
+// Rules: T5
+func TestHeartbeat_DrainSignalsHeartbeatStreams(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
 		h.enqueue("q", "x")
 		m := h.claim()
@@ -174,7 +178,8 @@ func TestT5DrainSignalsHeartbeatStreams(t *testing.T) {
 	}, func(c *Config) { c.DrainTimeout = 20 * time.Second })
 }
 
-func TestT5HeartbeatEndsBeforeMaxConnectionAge(t *testing.T) {
+// Rules: T5
+func TestHeartbeat_EndsBeforeMaxConnectionAge(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
 		stream, err := h.Heartbeat(h.ctx())
 		require.NoError(t, err)
@@ -197,7 +202,7 @@ func TestT5HeartbeatEndsBeforeMaxConnectionAge(t *testing.T) {
 	}, func(c *Config) { c.MaxConnectionAge = 2 * time.Second })
 }
 
-func TestPingDoesNotWaitForTheDatabase(t *testing.T) {
+func TestHeartbeat_PingDoesNotWaitForTheDatabase(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
 		stalled := make(chan struct{})
 		defer close(stalled)

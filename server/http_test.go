@@ -134,7 +134,8 @@ func (h *harness) serveConsole(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func TestA13BadHTTPRequestsChangeNothing(t *testing.T) {
+// Rules: A13
+func TestHTTP_BadHTTPRequestsChangeNothing(t *testing.T) {
 	t.Parallel()
 	h := serve(t, func(c *Config) { c.MaxPayloadBytes = 1000 })
 	const batch, valid = queueboxv1.ProducerService_BatchEnqueue_FullMethodName, `{"queue": "q"}`
@@ -218,7 +219,8 @@ func TestA13BadHTTPRequestsChangeNothing(t *testing.T) {
 	require.NotContains(t, h.log.String(), "level=ERROR")
 }
 
-func TestA13RawEnqueue(t *testing.T) {
+// Rules: A13
+func TestHTTP_RawEnqueue(t *testing.T) {
 	h := serve(t)
 	const trace, payload = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "\x00\xff not JSON"
 	for path, queue := range map[string]string{"a/b": "a/b", "c%2Fd": "c/d", "..": "..", "e//../f/messages": "e//../f/messages", "%C3%A9%20%25": "é %"} {
@@ -237,7 +239,8 @@ func TestA13RawEnqueue(t *testing.T) {
 	}
 }
 
-func TestA13ConnectClient(t *testing.T) {
+// Rules: A13
+func TestHTTP_ConnectClient(t *testing.T) {
 	h := serve(t)
 	for i, options := range [][]connect.ClientOption{nil, {connect.WithProtoJSON()}} {
 		client := connect.NewClient[queueboxv1.EnqueueRequest, queueboxv1.EnqueueResponse](h.client, h.url+enqueuePath, options...)
@@ -258,7 +261,7 @@ func TestA13ConnectClient(t *testing.T) {
 	}
 }
 
-func TestOpenAPIDescribesServedPaths(t *testing.T) {
+func TestHTTP_OpenAPIDescribesServedPaths(t *testing.T) {
 	h := serve(t)
 	got := h.send(http.MethodGet, "/openapi.json", http.NoBody)
 	var doc struct {
@@ -274,7 +277,7 @@ func TestOpenAPIDescribesServedPaths(t *testing.T) {
 	require.ElementsMatch(t, want, slices.Collect(maps.Keys(doc.Paths)))
 }
 
-func TestStatsReportTheDemandForWorkers(t *testing.T) {
+func TestHTTP_StatsReportTheDemandForWorkers(t *testing.T) {
 	h := serve(t)
 	for range 3 {
 		h.enqueue("q", "x")
@@ -300,7 +303,8 @@ func TestStatsReportTheDemandForWorkers(t *testing.T) {
 	require.Equal(t, "queue", h.send(http.MethodGet, "/v1/queues/%ff/stats", http.NoBody).Field)
 }
 
-func TestA13HTTPCallsAreObserved(t *testing.T) {
+// Rules: A13
+func TestHTTP_CallsAreObserved(t *testing.T) {
 	h := serve(t)
 	got := h.post(claimPath, `{"queue": "q", "workerId": "w"}`, "User-Agent", "script/1", "X-Request-Id", "mine")
 	require.Equal(t, "mine", got.header.Get("X-Request-Id"))
@@ -317,7 +321,8 @@ func TestA13HTTPCallsAreObserved(t *testing.T) {
 	require.Regexp(t, `^127.0.0.1:\d+ script/1$`, workers.GetWorkers()[0].GetAddress()+" "+workers.GetWorkers()[0].GetUserAgent())
 }
 
-func TestA13HTTPAuthentication(t *testing.T) {
+// Rules: A13
+func TestHTTP_Authentication(t *testing.T) {
 	h := serveRoles(t, func(c *Config) { c.PrincipalLimits.Rate = 1e-6 })
 	for _, path := range []string{enqueuePath, rawPath} {
 		got := h.receive(h.open(path, 100, "")) // the body never arrives
@@ -331,7 +336,7 @@ func TestA13HTTPAuthentication(t *testing.T) {
 	require.Equal(t, []any{429, "resource_exhausted", "PRINCIPAL_LIMIT", "3600"}, []any{got.status, got.Code, got.Reason, got.header.Get("Retry-After")})
 }
 
-func TestConsoleSharesAuthenticationAndErrors(t *testing.T) {
+func TestHTTP_ConsoleSharesAuthenticationAndErrors(t *testing.T) {
 	h := serveRoles(t, func(c *Config) { c.Console = ConsoleOff })
 	h.newTarget("mine.q")
 	got := h.post("/?queue=mine.q", "")
@@ -344,7 +349,8 @@ func TestConsoleSharesAuthenticationAndErrors(t *testing.T) {
 	require.Regexp(t, `action=PauseQueue outcome=ok principal=admin queue=mine.q peer=127\S+ request_id=`+got.header.Get("X-Request-Id"), h.log.String())
 }
 
-func TestA14HostAndOriginChecks(t *testing.T) {
+// Rules: A14
+func TestHTTP_HostAndOriginChecks(t *testing.T) {
 	h := serve(t, func(c *Config) { c.HTTPHosts = []string{"queue.example"} })
 	for _, path := range []string{enqueuePath, rawPath, "/"} {
 		for _, tt := range [][3]string{
@@ -368,7 +374,8 @@ func TestA14HostAndOriginChecks(t *testing.T) {
 	}
 }
 
-func TestA13HTTPWithTLS(t *testing.T) {
+// Rules: A13
+func TestHTTP_WithTLS(t *testing.T) {
 	ca := testcert.NewCA(t)
 	cert, authFile := ca.Issue(t, "127.0.0.1", "old.example"), filepath.Join(t.TempDir(), "auth.yaml")
 	require.NoError(t, os.WriteFile(authFile, []byte("principals:\n  app:\n    certificates: [app.example]\n    grants: [\"producer:q\"]\n"), 0o600))
@@ -401,7 +408,8 @@ func TestA13HTTPWithTLS(t *testing.T) {
 	require.Equal(t, http.StatusOK, h.post(infoPath, `{}`, "Host", "new.example").status)
 }
 
-func TestA13DrainEndsAWaitingHTTPClaim(t *testing.T) {
+// Rules: A13
+func TestHTTP_DrainEndsAWaitingHTTPClaim(t *testing.T) {
 	h := serve(t, func(c *Config) { c.DrainTimeout = time.Minute })
 	claim := h.waitingClaim()
 	h.stop()
@@ -410,7 +418,8 @@ func TestA13DrainEndsAWaitingHTTPClaim(t *testing.T) {
 	require.NotContains(t, h.log.String(), "drain timeout reached")
 }
 
-func TestA11HTTPConnectionLimits(t *testing.T) {
+// Rules: A11
+func TestHTTP_ConnectionLimits(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxClientConnections = 1 })
 	claim := h.waitingClaim()
 	got := h.post(infoPath, `{}`)

@@ -54,7 +54,8 @@ func badImports() (cases []badInput) {
 	return cases
 }
 
-func TestM11RunningMessageIsDeliveredAgainAfterAnImport(t *testing.T) {
+// Rules: M11
+func TestImport_RunningMessageIsDeliveredAgainAfterAnImport(t *testing.T) {
 	h := serve(t)
 	_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "old", MaxAttempts: 1})
 	require.NoError(t, err)
@@ -73,7 +74,8 @@ func TestM11RunningMessageIsDeliveredAgainAfterAnImport(t *testing.T) {
 	require.Equal(t, "import/"+running[0].GetMessageId(), m.GetIdempotencyKey())
 }
 
-func TestM11ImportedVersionDoesNotRunAfterANewerOne(t *testing.T) {
+// Rules: M11
+func TestImport_ImportedVersionDoesNotRunAfterANewerOne(t *testing.T) {
 	h := serve(t)
 	version := func(queue string) {
 		_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: queue, OrderingKey: "k", ReplacePending: true})
@@ -105,7 +107,8 @@ func TestM11ImportedVersionDoesNotRunAfterANewerOne(t *testing.T) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED, export("other")[0].GetState(), "it cannot be redriven")
 }
 
-func TestM11RedrivenMessageKeepsItsAttemptsAfterAnImport(t *testing.T) {
+// Rules: M11
+func TestImport_RedrivenMessageKeepsItsAttemptsAfterAnImport(t *testing.T) {
 	h := serve(t)
 	limit := DefaultConfig().QueueDefaults.MaxAttempts
 	redriven := exported("k", queueboxv1.MessageState_MESSAGE_STATE_PENDING)
@@ -117,7 +120,8 @@ func TestM11RedrivenMessageKeepsItsAttemptsAfterAnImport(t *testing.T) {
 	require.Equal(t, 2*limit, h.claim().GetMessage().GetMaxAttempts())
 }
 
-func TestM11ImportCreatesAQueueOnlyIfEnqueueWould(t *testing.T) {
+// Rules: M11
+func TestImport_CreatesAQueueOnlyIfEnqueueWould(t *testing.T) {
 	h := serve(t, func(c *Config) { c.CreateQueues = false })
 	dead := exported("k", queueboxv1.MessageState_MESSAGE_STATE_DEAD)
 	_, err := h.ImportMessages(h.ctx(), &queueboxv1.ImportMessagesRequest{Queue: "q", Messages: []*queueboxv1.Message{dead}})

@@ -48,7 +48,7 @@ func TestInterceptorOrder(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestPanicInAStreamIsCaught(t *testing.T) {
+func TestInterceptors_PanicInAStreamIsCaught(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -70,7 +70,7 @@ func TestPanicInAStreamIsCaught(t *testing.T) {
 	h.enqueue("q", "the server is still running")
 }
 
-func TestNoSecretsInTheLog(t *testing.T) {
+func TestInterceptors_NoSecretsInTheLog(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "payload-that-is-secret")
 	m := h.claim()
@@ -94,7 +94,7 @@ func TestNoSecretsInTheLog(t *testing.T) {
 	require.Contains(t, log, "grpc.method=Complete")
 }
 
-func TestRequestIDIsGeneratedIfMissingOrUnsafe(t *testing.T) {
+func TestInterceptors_RequestIDIsGeneratedIfMissingOrUnsafe(t *testing.T) {
 	h := serve(t)
 	for _, sent := range []string{"", "with space", "\x7f"} {
 		ctx := h.ctx()
@@ -115,7 +115,7 @@ func renewItem(m *queueboxv1.ClaimedMessage) *queueboxv1.RenewItem {
 
 // Clients can send any method name, so counting unknown methods would let them create unlimited
 // metric series.
-func TestUnknownMethodsAreNotCounted(t *testing.T) {
+func TestInterceptors_UnknownMethodsAreNotCounted(t *testing.T) {
 	h := serve(t)
 	for _, name := range []string{"/queuebox.v1.WorkerService/Nothing", "/nobody.Knows/It", "/queuebox.v1.AdminService/Nothing"} {
 		err := h.conn.Invoke(h.ctx(), name, &queueboxv1.GetServerInfoRequest{}, &queueboxv1.GetServerInfoResponse{})

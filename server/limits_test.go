@@ -40,7 +40,8 @@ func (h *harness) leaveUnread(ctx context.Context, n int64) {
 	}
 }
 
-func TestA11BuffersAreReleased(t *testing.T) {
+// Rules: A11
+func TestLimits_BuffersAreReleased(t *testing.T) {
 	h := serve(t)
 	open := h.openHeartbeat()
 	open.beat()
@@ -52,7 +53,8 @@ func TestA11BuffersAreReleased(t *testing.T) {
 	h.awaitBuffered(func(bytes int64) bool { return bytes == 0 })
 }
 
-func TestA11ConcurrentLargeRequestsAreAccepted(t *testing.T) {
+// Rules: A11
+func TestLimits_ConcurrentLargeRequestsAreAccepted(t *testing.T) {
 	need.Slow(t, "sends 128 MiB")
 	h := serve(t)
 	req := &queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, 4<<20)}
@@ -66,7 +68,8 @@ func TestA11ConcurrentLargeRequestsAreAccepted(t *testing.T) {
 	wg.Wait()
 }
 
-func TestA11ClaimClosesStalledReader(t *testing.T) {
+// Rules: A11
+func TestLimits_ClaimClosesStalledReader(t *testing.T) {
 	need.Slow(t, "waits for a stalled client")
 	h := serve(t)
 	h.leaveUnread(t.Context(), 32) // just over half of MaxBufferBytes
@@ -75,7 +78,8 @@ func TestA11ClaimClosesStalledReader(t *testing.T) {
 	require.Contains(t, h.scrape(), `queuebox_connections_closed_total{cause="max_buffer_bytes"} 1`)
 }
 
-func TestA11StalledClientsDoNotDelayShutdown(t *testing.T) {
+// Rules: A11
+func TestLimits_StalledClientsDoNotDelayShutdown(t *testing.T) {
 	need.Slow(t, "waits for a stalled client")
 	h := serve(t, func(c *Config) { c.DrainTimeout = time.Minute })
 	silent, err := new(net.Dialer).DialContext(t.Context(), "tcp", h.addr)
@@ -86,7 +90,8 @@ func TestA11StalledClientsDoNotDelayShutdown(t *testing.T) {
 	require.NotContains(t, h.log.String(), "drain timeout reached")
 }
 
-func TestA11CompressionIsRefused(t *testing.T) {
+// Rules: A11
+func TestLimits_CompressionIsRefused(t *testing.T) {
 	h := serve(t)
 	_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"}, grpc.UseCompressor(gzip.Name))
 	requireReason(t, err, codes.Unimplemented, "UNIMPLEMENTED")
@@ -96,7 +101,8 @@ func TestA11CompressionIsRefused(t *testing.T) {
 	requireReason(t, err, codes.Unimplemented, "UNIMPLEMENTED")
 }
 
-func TestA11ConnectionLimit(t *testing.T) {
+// Rules: A11
+func TestLimits_ConnectionLimit(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxClientConnections = 1 })
 	call := func() error {
 		_, err := queueboxv1.NewAdminServiceClient(h.dial()).GetServerInfo(h.ctx(), &queueboxv1.GetServerInfoRequest{})
@@ -109,7 +115,7 @@ func TestA11ConnectionLimit(t *testing.T) {
 	busy.beat()
 }
 
-func TestPayloadPagesAreFull(t *testing.T) {
+func TestLimits_PayloadPagesAreFull(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(15)
 	req := &queueboxv1.ListMessagesRequest{Queue: "q", PageSize: 10, IncludePayload: true}

@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestLostClaimIsLogged(t *testing.T) {
+func TestLog_LostClaimIsLogged(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()

@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestC18FailedSweepIsRetriedAndLoggedOnce(t *testing.T) {
+// Rules: C18
+func TestMaintenance_FailedSweepIsRetriedAndLoggedOnce(t *testing.T) {
 	h := serve(t, func(c *Config) { c.QueueDefaults.MinLease = time.Millisecond })
 	h.faults.Inject(faults.Sweep, faults.Fault{Refuse: true})
 	out, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 1})

@@ -42,7 +42,8 @@ func (h *harness) requireQueues(n int) {
 	require.Len(h.t, qs, n)
 }
 
-func TestS10CompletionWithoutClaimCreatesNoQueue(t *testing.T) {
+// Rules: S10
+func TestQueueCreation_CompletionWithoutClaimCreatesNoQueue(t *testing.T) {
 	for name, tc := range map[string]struct {
 		end    func(*harness, *queueboxv1.ClaimedMessage)
 		reason string // empty for a successful replay
@@ -86,7 +87,8 @@ func TestS10CompletionWithoutClaimCreatesNoQueue(t *testing.T) {
 	}
 }
 
-func TestS10SecondCompletionInBatchCreatesNoQueue(t *testing.T) {
+// Rules: S10
+func TestQueueCreation_SecondCompletionInBatchCreatesNoQueue(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -95,7 +97,8 @@ func TestS10SecondCompletionInBatchCreatesNoQueue(t *testing.T) {
 	h.requireQueues(1)
 }
 
-func TestS10QueueCreationLimitCoversWholeBatch(t *testing.T) {
+// Rules: S10
+func TestQueueCreation_LimitCoversWholeBatch(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(2)
 	first, second := h.claim(), h.claim()
@@ -106,7 +109,8 @@ func TestS10QueueCreationLimitCoversWholeBatch(t *testing.T) {
 	require.Nil(t, h.settle(completeItem(second))[0].GetError(), "the claim is still held")
 }
 
-func TestE9RejectedBatchCreatesNoQueue(t *testing.T) {
+// Rules: E9
+func TestQueueCreation_RejectedBatchCreatesNoQueue(t *testing.T) {
 	for name, tc := range map[string]struct {
 		reqs   []*queueboxv1.EnqueueRequest
 		reason string

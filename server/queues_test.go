@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestCreateQueueFillsDefaults(t *testing.T) {
+func TestQueues_CreateQueueFillsDefaults(t *testing.T) {
 	h := serve(t)
 	out, err := h.CreateQueue(h.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q", MaxAttempts: new(int32(3))}})
 	require.NoError(t, err)
@@ -36,7 +36,7 @@ func TestCreateQueueFillsDefaults(t *testing.T) {
 	require.Equal(t, q.String(), got.GetQueue().String())
 }
 
-func TestUpdateQueueChangesOnlyWhatIsSet(t *testing.T) {
+func TestQueues_UpdateQueueChangesOnlyWhatIsSet(t *testing.T) {
 	h := serve(t)
 	created, err := h.CreateQueue(h.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q", MaxAttempts: new(int32(3))}})
 	require.NoError(t, err)
@@ -61,7 +61,8 @@ func TestUpdateQueueChangesOnlyWhatIsSet(t *testing.T) {
 	requireReason(t, err, codes.InvalidArgument, "LEASE_OUT_OF_RANGE")
 }
 
-func TestI9QueueIsCopiedToAServerWithOtherDefaults(t *testing.T) {
+// Rules: I9
+func TestQueue_IsCopiedToAServerWithOtherDefaults(t *testing.T) {
 	from := serve(t)
 	_, err := from.CreateQueue(from.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{
 		Queue: "q", Paused: true, MaxAttempts: new(int32(0)), RetryPolicy: &queueboxv1.RetryPolicy{Jitter: new(0.0)},
@@ -80,7 +81,8 @@ func TestI9QueueIsCopiedToAServerWithOtherDefaults(t *testing.T) {
 	require.Equal(t, want.String(), copied.GetQueue().String())
 }
 
-func TestI9WritingBackAQueueChangesNothing(t *testing.T) {
+// Rules: I9
+func TestQueues_WritingBackAQueueChangesNothing(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		c.call("worker", "DeclareQueue", `{$q, "max_attempts": 0, "min_backoff_ms": 172800000}`)
 		c.call("admin", "UpdateQueue", `{"queue": {$q, "retry_policy": {"jitter": 0}}}`)
@@ -91,7 +93,7 @@ func TestI9WritingBackAQueueChangesNothing(t *testing.T) {
 	})
 }
 
-func TestScheduleKeepsAnOmittedPayload(t *testing.T) {
+func TestQueues_ScheduleKeepsAnOmittedPayload(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		put := func(fields string) string {
 			c.call("admin", "PutSchedule", `{"schedule": {$q, "name": "s", %s}}`, fields)
@@ -106,7 +108,7 @@ func TestScheduleKeepsAnOmittedPayload(t *testing.T) {
 	})
 }
 
-func TestListQueuesPages(t *testing.T) {
+func TestQueues_ListQueuesPages(t *testing.T) {
 	h := serve(t)
 	for i := range 5 {
 		h.enqueue(fmt.Sprintf("q%d", i), "x")
@@ -127,7 +129,7 @@ func TestListQueuesPages(t *testing.T) {
 	require.Equal(t, []string{"q0", "q1", "q2", "q3", "q4"}, names)
 }
 
-func TestQueueCreationRestrictions(t *testing.T) {
+func TestQueue_CreationRestrictions(t *testing.T) {
 	t.Run("automatic creation disabled", func(t *testing.T) {
 		h := serve(t, func(c *Config) { c.CreateQueues = false })
 		_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})
@@ -144,7 +146,7 @@ func TestQueueCreationRestrictions(t *testing.T) {
 	})
 }
 
-func TestMessagesAreReadAndListed(t *testing.T) {
+func TestQueues_MessagesAreReadAndListed(t *testing.T) {
 	h := serve(t)
 	var ids []string
 	for i := range 5 {
@@ -184,7 +186,7 @@ func TestMessagesAreReadAndListed(t *testing.T) {
 	require.Empty(t, other.GetMessages(), "ids of another queue match nothing")
 }
 
-func TestListMessagesLimitsResponseSize(t *testing.T) {
+func TestQueues_ListMessagesLimitsResponseSize(t *testing.T) {
 	h := serve(t)
 	for range 8 {
 		h.enqueue("q", string(make([]byte, 1<<20)))
@@ -230,7 +232,8 @@ func TestStatsCount(t *testing.T) {
 	require.LessOrEqual(t, h.faults.Calls(faults.QueueStats)-counts, 1+int(2*time.Since(began).Seconds()), "at most two counts per second")
 }
 
-func TestE7PastTimesMeanNow(t *testing.T) {
+// Rules: E7
+func TestQueues_PastTimesMeanNow(t *testing.T) {
 	h := serve(t)
 	for _, at := range []time.Time{time.Unix(-1<<33, 0), time.Unix(0, 0), time.Now().Add(-time.Hour)} {
 		_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", AvailableTime: timestamppb.New(at)})

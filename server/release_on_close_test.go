@@ -39,7 +39,8 @@ func (h *harness) halfClose(stream heartbeat) {
 	require.ErrorIs(h.t, err, io.EOF)
 }
 
-func TestT5WorkerThatWasAskedToReconnectKeepsItsLeases(t *testing.T) {
+// Rules: T5
+func TestReleaseOnClose_WorkerThatWasAskedToReconnectKeepsItsLeases(t *testing.T) {
 	for name, cause := range map[string]func(*harness){"shutdown": func(h *harness) { h.stop() }, "connection age": func(*harness) {}} {
 		t.Run(name, func(t *testing.T) {
 			withFakeClock(t, func(t *testing.T, h *harness) {
@@ -65,7 +66,9 @@ func TestT5WorkerThatWasAskedToReconnectKeepsItsLeases(t *testing.T) {
 }
 
 // Closing the stream ends its leases. The deliveries still count toward max_attempts.
-func TestT3ReleaseOnClose(t *testing.T) {
+//
+// Rules: T3
+func TestReleaseOnClose(t *testing.T) {
 	for _, name := range []string{"half-close", "cancelled"} {
 		t.Run(name, func(t *testing.T) {
 			h := serve(t)
@@ -108,7 +111,8 @@ func TestT3ReleaseOnClose(t *testing.T) {
 	}
 }
 
-func TestC18ReleaseOnCloseDeadLettersLastAttempt(t *testing.T) {
+// Rules: C18
+func TestReleaseOnClose_DeadLettersLastAttempt(t *testing.T) {
 	h := serve(t)
 	out, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 1})
 	require.NoError(t, err)
@@ -120,7 +124,8 @@ func TestC18ReleaseOnCloseDeadLettersLastAttempt(t *testing.T) {
 	})
 }
 
-func TestT3ReleaseOnCloseIsBatchedAcrossStreams(t *testing.T) {
+// Rules: T3
+func TestReleaseOnClose_IsBatchedAcrossStreams(t *testing.T) {
 	const n = 20
 	h := serve(t)
 	ctx, cancel := context.WithCancel(h.ctx())

@@ -36,7 +36,9 @@ func (s *notifyingStore) Notify(_ context.Context, n storage.Notice) error {
 
 // One replica sets max_in_flight and serves claims, while another only settles. The settling
 // replica must learn of the limit and send a notification when it frees a slot.
-func TestL1SettlementSeesLimitSetByAnotherReplica(t *testing.T) {
+//
+// Rules: L1
+func TestReplicas_SettlementSeesLimitSetByAnotherReplica(t *testing.T) {
 	claiming := serve(t)
 	store := &notifyingStore{Store: claiming.faults}
 	settling := serve(t, func(c *Config) { c.Store = store })

@@ -20,7 +20,9 @@ func (h *harness) revoke(c *queueboxv1.ClaimedMessage, refund bool) (*queueboxv1
 }
 
 // Revoking a claim delivers the message to a waiting worker and invalidates the old token.
-func TestS8RevokeClaim(t *testing.T) {
+//
+// Rules: S8
+func TestRevokeClaim(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	old := h.claim()
@@ -52,7 +54,7 @@ func TestS8RevokeClaim(t *testing.T) {
 	require.NotContains(t, h.log.String(), old.GetClaimToken())
 }
 
-func TestRevokeClaimOfUnclaimedMessage(t *testing.T) {
+func TestRevokeClaim_OfUnclaimedMessage(t *testing.T) {
 	h := serve(t)
 	id := h.enqueue("q", "x")
 	before := h.dump()
@@ -69,7 +71,7 @@ func TestRevokeClaimOfUnclaimedMessage(t *testing.T) {
 
 // RevokeClaim must remove the lease from the replica's lease table. Otherwise a drain would wait
 // for the revoked claim to be settled.
-func TestRevokeClaimForgetsTheLease(t *testing.T) {
+func TestRevokeClaim_ForgetsTheLease(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	held := h.claim()

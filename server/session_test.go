@@ -209,7 +209,8 @@ func (s *site) requireRefused(p consolePage, status int, text string) {
 	require.Nil(s.t, p.session())
 }
 
-func TestA19SessionWorksOnEveryReplicaUntilSignOut(t *testing.T) {
+// Rules: A19
+func TestSession_WorksOnEveryReplicaUntilSignOut(t *testing.T) {
 	s := newSite(t)
 	s.requireRefused(s.a.browse("/", nil, nil), http.StatusUnauthorized, `href="https://q.example/sign-in/start/corp?next=%2f"`)
 	require.NotContains(t, s.a.log.String(), "msg=audit", "a visit without a credential is normal")
@@ -239,7 +240,8 @@ func TestA19SessionWorksOnEveryReplicaUntilSignOut(t *testing.T) {
 	require.NotContains(t, s.a.log.String()+s.b.log.String(), cookie.Value)
 }
 
-func TestA19AutomaticRefreshDoesNotKeepASessionAlive(t *testing.T) {
+// Rules: A19
+func TestSession_AutomaticRefreshDoesNotKeepASessionAlive(t *testing.T) {
 	s := newSite(t)
 	watched, used := s.paste(s.token), s.singleSignOn(nil).session()
 	for _, want := range []int{http.StatusOK, http.StatusUnauthorized} {
@@ -249,7 +251,8 @@ func TestA19AutomaticRefreshDoesNotKeepASessionAlive(t *testing.T) {
 	}
 }
 
-func TestA19SessionsFollowTheAuthFile(t *testing.T) {
+// Rules: A19
+func TestSessions_FollowTheAuthFile(t *testing.T) {
 	s := newSite(t)
 	byToken, byJWT, bySSO := s.paste(s.token), s.paste(s.sign(jwtClaims{"aud": "api"})), s.singleSignOn(nil).session()
 	shows := func(cookie *http.Cookie, text string) {
@@ -269,7 +272,8 @@ func TestA19SessionsFollowTheAuthFile(t *testing.T) {
 	shows(bySSO, "no longer trusted")
 }
 
-func TestA19SingleSignOn(t *testing.T) {
+// Rules: A19
+func TestSession_SingleSignOn(t *testing.T) {
 	s := newSite(t)
 	t.Run("finishes on another replica and returns only to console pages", func(t *testing.T) {
 		callback, attempt := s.authorize("/queue?queue=a%3Bb", nil)
@@ -352,7 +356,8 @@ func (j secureJar) Cookies(u *url.URL) []*http.Cookie {
 	return j.jar.Cookies(&url.URL{Scheme: "https", Host: "q.example", Path: u.Path})
 }
 
-func TestA19SignInsInSeveralTabsAllSucceed(t *testing.T) {
+// Rules: A19
+func TestSession_SignInsInSeveralTabsAllSucceed(t *testing.T) {
 	s := newSite(t)
 	size := s.tabs()
 	for _, order := range [][]int{{0, 1}, {1, 0}} {
@@ -368,7 +373,8 @@ func TestA19SignInsInSeveralTabsAllSucceed(t *testing.T) {
 	}
 }
 
-func TestA19AbandonedSignInsAreBounded(t *testing.T) {
+// Rules: A19
+func TestSession_AbandonedSignInsAreBounded(t *testing.T) {
 	s := newSite(t)
 	size := s.tabs()
 	for next, kept := range map[string]int{"/system": 10, "/queue?queue=" + strings.Repeat("x", 3400): 2} {
@@ -387,7 +393,8 @@ func TestA19AbandonedSignInsAreBounded(t *testing.T) {
 	}
 }
 
-func TestA19SingleSignOnTakesAMissingSubjectClaimFromUserInfo(t *testing.T) {
+// Rules: A19
+func TestSession_SingleSignOnTakesAMissingSubjectClaimFromUserInfo(t *testing.T) {
 	s := newSite(t)
 	s.editAuthFile("audiences: [api]", "audiences: [api]\n    subject-claim: email")
 	for _, h := range []*harness{s.a, s.b} {
@@ -408,7 +415,7 @@ func TestA19SingleSignOnTakesAMissingSubjectClaimFromUserInfo(t *testing.T) {
 	s.requireRefused(s.singleSignOn(jwtClaims{"sub": nil}), http.StatusUnauthorized, `no "email" claim`)
 }
 
-func TestConsoleExampleUsesHTTPSBehindAProxy(t *testing.T) {
+func TestSession_ConsoleExampleUsesHTTPSBehindAProxy(t *testing.T) {
 	s := newSite(t)
 	cookie := s.paste(s.token)
 	require.Contains(t, s.a.browse("/", cookie, nil).text, "curl http://")
@@ -416,7 +423,8 @@ func TestConsoleExampleUsesHTTPSBehindAProxy(t *testing.T) {
 	require.Contains(t, proxied.browse("/", cookie, nil).text, "curl https://")
 }
 
-func TestA19ConsoleIDTokenIsNoBearerToken(t *testing.T) {
+// Rules: A19
+func TestSession_ConsoleIDTokenIsNoBearerToken(t *testing.T) {
 	s := newSite(t)
 	status := func(audience ...string) int {
 		return s.a.post(infoPath, `{}`, "Authorization", "Bearer "+s.sign(jwtClaims{"aud": audience})).status

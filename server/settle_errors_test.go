@@ -10,7 +10,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestS18DroppedResultIsReported(t *testing.T) {
+// Rules: S18
+func TestSettleErrors_DroppedResultIsReported(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	req := completeItem(h.claim()).GetComplete()
@@ -34,7 +35,8 @@ func TestS18DroppedResultIsReported(t *testing.T) {
 	require.Equal(t, "result_dropped", got.GetMessage().GetReasonCode())
 }
 
-func TestS19UnhandledMessageShowsItsError(t *testing.T) {
+// Rules: S19
+func TestSettleErrors_UnhandledMessageShowsItsError(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -54,7 +56,7 @@ func TestS19UnhandledMessageShowsItsError(t *testing.T) {
 	require.Equal(t, "unhandled", got.GetMessage().GetReasonCode())
 }
 
-func TestBatchCarriesSettlementErrors(t *testing.T) {
+func TestSettleErrors_BatchCarriesSettlementErrors(t *testing.T) {
 	h := serve(t)
 	h.enqueueMany(2)
 	ms := []*queueboxv1.ClaimedMessage{h.claim(), h.claim()}
@@ -70,7 +72,7 @@ func TestBatchCarriesSettlementErrors(t *testing.T) {
 	}
 }
 
-func TestSettlementErrorsOnEachTransport(t *testing.T) {
+func TestSettleErrors_SettlementErrorsOnEachTransport(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		for _, step := range []struct{ method, field, code string }{
 			{"Complete", "result_error", "result_dropped"},
@@ -86,7 +88,7 @@ func TestSettlementErrorsOnEachTransport(t *testing.T) {
 	})
 }
 
-func TestImportKeepsSettlementErrors(t *testing.T) {
+func TestSettleErrors_ImportKeepsSettlementErrors(t *testing.T) {
 	h := serve(t)
 	dropped := exported("dropped", queueboxv1.MessageState_MESSAGE_STATE_COMPLETED)
 	dropped.ReasonCode = "result_dropped"

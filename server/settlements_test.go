@@ -13,7 +13,9 @@ import (
 
 // The broker combines consecutive settlements with the same result into one metrics update. The
 // counts must still be exact for a batch that mixes queues and outcomes.
-func TestS11MixedBatchIsCountedExactly(t *testing.T) {
+//
+// Rules: S11
+func TestSettlements_MixedBatchIsCountedExactly(t *testing.T) {
 	h := serve(t)
 	var items []*queueboxv1.SettleItem
 	for i := range 10 {

@@ -74,7 +74,8 @@ func (p *heartbeatClient) signal(lost bool, claims ...*queueboxv1.ClaimedMessage
 
 func (h *harness) watchedClaims() int { return h.value("queuebox_watched_claims") }
 
-func TestT6RevocationReachesOnlyWatchingStreams(t *testing.T) {
+// Rules: T6
+func TestSignals_RevocationReachesOnlyWatchingStreams(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "a")
 	h.enqueue("q", "b")
@@ -104,7 +105,8 @@ func TestT6RevocationReachesOnlyWatchingStreams(t *testing.T) {
 	require.True(t, containsLine(body, `queuebox_watched_claims 2`))
 }
 
-func TestT6CancellationIsSignalledOnce(t *testing.T) {
+// Rules: T6
+func TestSignals_CancellationIsSignalledOnce(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -139,7 +141,8 @@ func (h *harness) awaitClaimChecks(times int) {
 	}
 }
 
-func TestT6EndedClaimsAreUnwatched(t *testing.T) {
+// Rules: T6
+func TestSignals_EndedClaimsAreUnwatched(t *testing.T) {
 	h := serve(t, func(c *Config) { c.QueueDefaults.MinLease = time.Millisecond })
 	for range 4 {
 		h.enqueue("q", "x")
@@ -163,7 +166,8 @@ func TestT6EndedClaimsAreUnwatched(t *testing.T) {
 	kept.beat(renewItem(b))
 }
 
-func TestT6FailedClaimCheckIsRetried(t *testing.T) {
+// Rules: T6
+func TestSignals_FailedClaimCheckIsRetried(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	m := h.claim()
@@ -175,7 +179,8 @@ func TestT6FailedClaimCheckIsRetried(t *testing.T) {
 	p.signal(true, m)
 }
 
-func TestT6ManyRevocations(t *testing.T) {
+// Rules: T6
+func TestSignals_ManyRevocations(t *testing.T) {
 	h := serve(t)
 	const n = 300
 	var batch []*queueboxv1.EnqueueRequest

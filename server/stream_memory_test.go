@@ -12,7 +12,9 @@ import (
 
 // One client sends full requests on many streams and reads no responses. It can use at most half of
 // the memory limit, and other clients are still served.
-func TestT4UnreadStreamsShareMemoryLimit(t *testing.T) {
+//
+// Rules: T4
+func TestStreamMemory_UnreadStreamsShareMemoryLimit(t *testing.T) {
 	const limit, streams = 16 << 20, 20
 	h := serve(t, func(c *Config) { c.MaxStreamBytes = limit })
 	h.enqueueMany(1)

@@ -177,7 +177,8 @@ func (h neighbors) leaveUnreadAs(name string, n int64) {
 	}
 }
 
-func TestA15A16StalledUploadsLeaveRoomForOthers(t *testing.T) {
+// Rules: A15, A16
+func TestTransportShares_StalledUploadsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
 	h.stallUpload("hostile")
@@ -193,7 +194,8 @@ func TestA15A16StalledUploadsLeaveRoomForOthers(t *testing.T) {
 	h.requireNamed("request_bytes")
 }
 
-func TestA15LargeRequestsNeedGrantsAndRate(t *testing.T) {
+// Rules: A15
+func TestTransportShares_LargeRequestsNeedGrantsAndRate(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t, func(c *Config) { c.PrincipalLimits.Rate = 1e-6 })
 	_, err := h.GetServerInfo(h.as("hostile"), &queueboxv1.GetServerInfoRequest{})
@@ -219,7 +221,8 @@ func TestA15LargeRequestsNeedGrantsAndRate(t *testing.T) {
 	require.Equal(t, codes.InvalidArgument, status.Code(err), "settlements have their own rate")
 }
 
-func TestA15BusyConnectionsLeaveRoomForOthers(t *testing.T) {
+// Rules: A15
+func TestTransportShares_BusyConnectionsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	const limit, claim = 4, `{"queue": "hostile", "waitMs": 20000}`
 	h := serveNeighbors(t, func(c *Config) { c.MaxClientConnections = limit })
@@ -241,7 +244,8 @@ func TestA15BusyConnectionsLeaveRoomForOthers(t *testing.T) {
 	require.Zero(t, h.refusals("other", "connections"))
 }
 
-func TestA15UnreadDownloadsCloseOnlyTheirOwner(t *testing.T) {
+// Rules: A15
+func TestTransportShares_UnreadDownloadsCloseOnlyTheirOwner(t *testing.T) {
 	t.Parallel()
 	const size = 8 << 20
 	h := serveNeighbors(t, func(c *Config) { c.MaxPayloadBytes = size })
@@ -264,7 +268,8 @@ func TestA15UnreadDownloadsCloseOnlyTheirOwner(t *testing.T) {
 	h.requireOtherServed()
 }
 
-func TestA15SlowReaderDelaysOnlyItsOwnClaims(t *testing.T) {
+// Rules: A15
+func TestTransportShares_SlowReaderDelaysOnlyItsOwnClaims(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
 	h.leaveUnreadAs("hostile", 32) // just over half of MaxBufferBytes
@@ -275,7 +280,8 @@ func TestA15SlowReaderDelaysOnlyItsOwnClaims(t *testing.T) {
 	h.requireNamed("buffer_bytes")
 }
 
-func TestA15PayloadReadsLeaveRoomForOthers(t *testing.T) {
+// Rules: A15
+func TestTransportShares_PayloadReadsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
 	id := h.store("hostile", 1)
@@ -300,7 +306,8 @@ func TestA15PayloadReadsLeaveRoomForOthers(t *testing.T) {
 	h.requireOtherServed()
 }
 
-func TestA15LongListsLeaveRoomForOthers(t *testing.T) {
+// Rules: A15
+func TestTransportShares_LongListsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
 	_, err := h.server.grpc.Gateway.Items.Acquire(t.Context(), auth.Unrestricted("hostile"), "BatchEnqueue", 100_000)
@@ -317,7 +324,8 @@ func TestA15LongListsLeaveRoomForOthers(t *testing.T) {
 	h.requireOtherServed()
 }
 
-func TestA8RevocationClosesStalledRequests(t *testing.T) {
+// Rules: A8
+func TestTransportShares_RevocationClosesStalledRequests(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t, func(c *Config) { c.MaxPayloadBytes = 8 << 20 })
 	h.leaveUnreadAs("hostile", 1)

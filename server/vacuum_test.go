@@ -17,7 +17,7 @@ type vacuumingStore struct{ storage.Store }
 func (vacuumingStore) Vacuums() storage.VacuumStats { return storage.VacuumStats{Tables: 7} }
 
 // A wrapper between the server and the broker would hide the store's optional Vacuumer interface.
-func TestVacuumStatisticsReachTheMetrics(t *testing.T) {
+func TestVacuum_StatisticsReachTheMetrics(t *testing.T) {
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, store.Close()) }()

@@ -2,7 +2,7 @@ package storage
 
 import "testing"
 
-func TestErrorPatternOmitsValues(t *testing.T) {
+func TestErrorgroup_ErrorPatternOmitsValues(t *testing.T) {
 	for line, want := range map[string]string{
 		"order 17: HTTP 503":                        "order …: HTTP 503",
 		"bounced: josé.o'neil+shop@exämple.com: no": "bounced: …: no",

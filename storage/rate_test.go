@@ -11,7 +11,9 @@ import (
 )
 
 // For any request pattern, a window of length T admits at most rate*T + max(1, rate) claims.
-func TestL2RateHoldsInEveryWindow(t *testing.T) {
+//
+// Rules: L2
+func TestRate_HoldsInEveryWindow(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for _, rate := range []float64{0.001, 0.3, 0.5, 1, 1.5, 3, 7.25, 10, 999.9, 1000, 123456} {
 		b := storage.Bucket{Rate: rate}
@@ -52,7 +54,8 @@ func TestL2RateHoldsInEveryWindow(t *testing.T) {
 	}
 }
 
-func TestL2BucketRefills(t *testing.T) {
+// Rules: L2
+func TestRate_BucketRefills(t *testing.T) {
 	now := time.UnixMicro(1_900_000_000_000_000)
 	b := storage.Bucket{}.At(10, now)
 	require.Equal(t, 10, b.Tokens(now))
@@ -70,7 +73,9 @@ func TestL2BucketRefills(t *testing.T) {
 }
 
 // A rate change preserves the number of spent tokens, not the time until they refill.
-func TestL2RateChange(t *testing.T) {
+//
+// Rules: L2
+func TestRate_Change(t *testing.T) {
 	now := time.UnixMicro(1_900_000_000_000_000)
 	slow := storage.Bucket{}.At(0.01, now).Take(now, 1)
 	require.Equal(t, slow, slow.At(0.01, now))

@@ -23,7 +23,7 @@ const (
 
 // The server's resident memory must stay below 250 MB while it serves 1,000 Heartbeat streams
 // and 10,000 waiting Claim requests.
-func TestMemoryOfWaitersAndStreams_NoRace(t *testing.T) {
+func TestWaiters_MemoryOfWaitersAndStreams_NoRace(t *testing.T) {
 	need.NoRace(t, "measures memory use")
 	need.Slow(t, "opens 11,000 concurrent calls")
 	if runtime.GOOS != "linux" {

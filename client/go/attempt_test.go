@@ -46,7 +46,8 @@ func requireRetry(t *testing.T, c call, text string) {
 	require.Contains(t, c.req.(*queueboxv1.RetryRequest).GetError(), text)
 }
 
-func TestK10_TimeoutRetriesAHungHandler(t *testing.T) {
+// Rules: K10
+func TestAttempt_TimeoutRetriesAHungHandler(t *testing.T) {
 	for configured, want := range map[time.Duration]time.Duration{0: 30 * time.Minute, time.Minute: time.Minute} {
 		withFake(t, func(t *testing.T, f *fake, c *Client) {
 			f.put(2)
@@ -69,7 +70,8 @@ func TestK10_TimeoutRetriesAHungHandler(t *testing.T) {
 	}
 }
 
-func TestK10_EachMessageHasItsOwnTimeout(t *testing.T) {
+// Rules: K10
+func TestAttempt_EachMessageHasItsOwnTimeout(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(5)
 		runFor(t, time.Hour, NewWorker(c, WorkerConfig{Queue: "q", HandlerTimeout: time.Minute}), func(ctx context.Context, h *Handle) error {
@@ -84,7 +86,8 @@ func TestK10_EachMessageHasItsOwnTimeout(t *testing.T) {
 	})
 }
 
-func TestK10_TimeoutDuringATransactionRetriesAfterRollback(t *testing.T) {
+// Rules: K10
+func TestAttempt_TimeoutDuringATransactionRetriesAfterRollback(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		runFor(t, time.Hour, NewWorker(c, WorkerConfig{Queue: "q", HandlerTimeout: time.Second}), func(_ context.Context, h *Handle) error {
@@ -101,7 +104,8 @@ func TestK10_TimeoutDuringATransactionRetriesAfterRollback(t *testing.T) {
 	})
 }
 
-func TestK10_CancelEndsTheContextButKeepsTheClaim(t *testing.T) {
+// Rules: K10
+func TestAttempt_CancelEndsTheContextButKeepsTheClaim(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{f.renewed(true)}}, nil
@@ -118,7 +122,8 @@ func TestK10_CancelEndsTheContextButKeepsTheClaim(t *testing.T) {
 	})
 }
 
-func TestK10_ContextOutlivesTheHandlersOwnSettlement(t *testing.T) {
+// Rules: K10
+func TestAttempt_ContextOutlivesTheHandlersOwnSettlement(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		var err, lateFollowUp error
@@ -170,7 +175,8 @@ func (e *faultyError) Inject(_ context.Context, m map[string]string) map[string]
 	return m
 }
 
-func TestK11_FailingApplicationCodeRetriesTheMessage(t *testing.T) {
+// Rules: K11
+func TestAttempt_FailingApplicationCodeRetriesTheMessage(t *testing.T) {
 	unprintable := &faultyError{method: "Error"}
 	unprintable.fail = func() { panic(unprintable) }
 	for text, fail := range map[string]func(){"panic: boom": func() { panic("boom") }, "Goexit": runtime.Goexit, "faultyError": unprintable.fail} {
@@ -198,7 +204,8 @@ func TestK11_FailingApplicationCodeRetriesTheMessage(t *testing.T) {
 	}
 }
 
-func TestK11_TypedNilErrorRetries(t *testing.T) {
+// Rules: K11
+func TestAttempt_TypedNilErrorRetries(t *testing.T) {
 	// Unlike the standard log handlers, this function does not recover from a panic in Error.
 	options := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		if err, ok := a.Value.Any().(error); ok {
@@ -218,7 +225,8 @@ func TestK11_TypedNilErrorRetries(t *testing.T) {
 	}, WithLogger(slog.New(slog.NewTextHandler(&logText{}, options))))
 }
 
-func TestK11_TracerPanicChangesNoOutcome(t *testing.T) {
+// Rules: K11
+func TestAttempt_TracerPanicChangesNoOutcome(t *testing.T) {
 	for _, method := range []string{"Start", "End", "Inject"} {
 		withFake(t, func(t *testing.T, f *fake, c *Client) {
 			f.put(1)
@@ -230,7 +238,8 @@ func TestK11_TracerPanicChangesNoOutcome(t *testing.T) {
 	}
 }
 
-func TestK11_NilResultIsNotStoredAndDecodeErrorIsNotLogged(t *testing.T) {
+// Rules: K11
+func TestAttempt_NilResultIsNotStoredAndDecodeErrorIsNotLogged(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.putAgain("1") // the ID is also the payload
 		f.putAgain("secret")
@@ -256,7 +265,8 @@ func TestHandle_HidesItsTokenAndKeepsItsOwnMessage(t *testing.T) {
 	})
 }
 
-func TestK11_ReturnAfterRollbackRetries(t *testing.T) {
+// Rules: K11
+func TestAttempt_ReturnAfterRollbackRetries(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q"}), func(ctx context.Context, h *Handle) error {
@@ -275,7 +285,8 @@ func TestK11_ReturnAfterRollbackRetries(t *testing.T) {
 	})
 }
 
-func TestK7_LateRollbackDoesNotKeepTheLease(t *testing.T) {
+// Rules: K7
+func TestAttempt_LateRollbackDoesNotKeepTheLease(t *testing.T) {
 	for name, handlerTime := range map[string]time.Duration{"after the handler returned": 0, "after shutdown": time.Hour} {
 		withFake(t, func(t *testing.T, f *fake, c *Client) {
 			f.put(1)
@@ -294,7 +305,8 @@ func TestK7_LateRollbackDoesNotKeepTheLease(t *testing.T) {
 	}
 }
 
-func TestK11_RefusedResultIsDroppedEvenAfterALostResponse(t *testing.T) {
+// Rules: K11
+func TestAttempt_RefusedResultIsDroppedEvenAfterALostResponse(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, n int, _ string) (bool, error) {
 			if n == 2 {
@@ -318,7 +330,8 @@ func TestK11_RefusedResultIsDroppedEvenAfterALostResponse(t *testing.T) {
 	})
 }
 
-func TestK11_TransientRefusalOfAFollowUpIsRetried(t *testing.T) {
+// Rules: K11
+func TestAttempt_TransientRefusalOfAFollowUpIsRetried(t *testing.T) {
 	for _, reason := range []Reason{ReasonQueueFull, "QUEUE_LIMIT"} {
 		withFake(t, func(t *testing.T, f *fake, c *Client) {
 			f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
@@ -337,7 +350,8 @@ func TestK11_TransientRefusalOfAFollowUpIsRetried(t *testing.T) {
 	}
 }
 
-func TestK7_ShutdownReleasesAClaimInTransit(t *testing.T) {
+// Rules: K7
+func TestAttempt_ShutdownReleasesAClaimInTransit(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(ctx context.Context, n int, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if n > 0 {
@@ -365,7 +379,9 @@ func TestWorker_CloseDuringBackoffIsAnError(t *testing.T) {
 }
 
 // gRPC reports HTTP status 404, which a proxy may send during a deployment, as UNIMPLEMENTED.
-func TestK7_WorkerOutlivesAMissingProxyRoute(t *testing.T) {
+//
+// Rules: K7
+func TestAttempt_WorkerOutlivesAMissingProxyRoute(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(_ context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if n < 3 {
@@ -385,7 +401,8 @@ func TestK7_WorkerOutlivesAMissingProxyRoute(t *testing.T) {
 	})
 }
 
-func TestK11_HandlerWithoutAResultStoresNone(t *testing.T) {
+// Rules: K11
+func TestAttempt_HandlerWithoutAResultStoresNone(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		w := NewWorker(c, WorkerConfig{})

@@ -21,7 +21,8 @@ func claimIDs(calls []call) []string {
 	return ids
 }
 
-func TestK6_RetryReusesClaimID(t *testing.T) {
+// Rules: K6
+func TestClaim_RetryReusesClaimID(t *testing.T) {
 	errTooMany := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
 	for name, lose := range map[string]func(f *fake, ctx context.Context) error{
 		"unavailable":      func(*fake, context.Context) error { return errDown },
@@ -53,7 +54,8 @@ func TestK6_RetryReusesClaimID(t *testing.T) {
 	}
 }
 
-func TestC14_RetryReplaysLostResponse(t *testing.T) {
+// Rules: C14
+func TestClaim_RetryReplaysLostResponse(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		go func() {
 			time.Sleep(5 * time.Second)
@@ -71,7 +73,8 @@ func TestC14_RetryReplaysLostResponse(t *testing.T) {
 	})
 }
 
-func TestK6_EachPollUsesNewClaimID(t *testing.T) {
+// Rules: K6
+func TestClaim_EachPollUsesNewClaimID(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Wait: 50 * time.Second})
 		require.NoError(t, err)
@@ -117,7 +120,8 @@ func TestClaim_WaitForever(t *testing.T) {
 	})
 }
 
-func TestT5_DrainingServerIsPolledWithBackoff(t *testing.T) {
+// Rules: T5
+func TestClaim_DrainingServerIsPolledWithBackoff(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if time.Since(f.began) < 10*time.Second {
@@ -183,7 +187,8 @@ func TestClaim_CopiesMessageFields(t *testing.T) {
 	})
 }
 
-func TestE1_EnqueueRetriesOnlyWithKey(t *testing.T) {
+// Rules: E1
+func TestClaim_EnqueueRetriesOnlyWithKey(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onEnqueue = func(_ context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			switch n {

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestDecodingFollowsEncodingJSON(t *testing.T) {
+func TestCodec_DecodingFollowsEncodingJSON(t *testing.T) {
 	type order struct {
 		ID   int  `json:"id"`
 		Gift bool `json:"gift"`
@@ -23,7 +23,7 @@ func TestDecodingFollowsEncodingJSON(t *testing.T) {
 	require.Error(t, JSONCodec{}.Unmarshal([]byte(`{"id":"five"}`), new(order)))
 }
 
-func TestALossyValueIsAnEncodeError(t *testing.T) {
+func TestCodec_ALossyValueIsAnEncodeError(t *testing.T) {
 	for _, lossy := range []any{math.NaN(), "\xff", func() {}, struct{ hidden int }{1}, *big.NewInt(5), map[string]int{"\xff": 1}} {
 		_, err := JSONCodec{}.Marshal(map[string]any{"lines": []any{1, lossy}})
 		require.ErrorContains(t, err, "$.lines[1] is")
@@ -33,7 +33,7 @@ func TestALossyValueIsAnEncodeError(t *testing.T) {
 }
 
 // The fields are the rows of docs/reference/payloads.md.
-func TestPortableFormsRoundTrip(t *testing.T) {
+func TestCodec_PortableFormsRoundTrip(t *testing.T) {
 	type portable struct {
 		UnitPrice int64     `json:"unit_price"`
 		Large     int64     `json:"large,string"`

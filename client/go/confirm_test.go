@@ -14,7 +14,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestALateDeliveryStartsOnlyAfterARenewal(t *testing.T) {
+func TestConfirm_ALateDeliveryStartsOnlyAfterARenewal(t *testing.T) {
 	for name, tc := range map[string]struct {
 		resp   *queueboxv1.BatchRenewResponse
 		err    error
@@ -50,7 +50,7 @@ func TestALateDeliveryStartsOnlyAfterARenewal(t *testing.T) {
 	}
 }
 
-func TestTheDefaultLeaseNeedsNoRenewalBeforeAHandler(t *testing.T) {
+func TestConfirm_TheDefaultLeaseNeedsNoRenewalBeforeAHandler(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })
 		for range 30 {

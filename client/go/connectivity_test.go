@@ -30,7 +30,7 @@ func (l *logText) count(part string) int {
 	return strings.Count(l.text.String(), part)
 }
 
-func TestOutageWarningsAreRateLimited(t *testing.T) {
+func TestConnectivity_OutageWarningsAreRateLimited(t *testing.T) {
 	var log logText
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
@@ -65,7 +65,7 @@ func TestOutageWarningsAreRateLimited(t *testing.T) {
 	}, WithRequestTimeout(time.Minute), WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 }
 
-func TestDefaultAndNilLogger(t *testing.T) {
+func TestConnectivity_DefaultAndNilLogger(t *testing.T) {
 	var log logText
 	before := slog.Default()
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))

@@ -47,7 +47,8 @@ func TestDial_RejectsUnusableCredentials(t *testing.T) {
 	}
 }
 
-func TestA3_WorkerRetriesARejectedCredentialForALimitedTime(t *testing.T) {
+// Rules: A3
+func TestCredentials_WorkerRetriesARejectedCredentialForALimitedTime(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var valid atomic.Bool
 		rejection := failure(t, codes.Unauthenticated, ReasonUnauthenticated, nil)
@@ -73,7 +74,8 @@ func TestA3_WorkerRetriesARejectedCredentialForALimitedTime(t *testing.T) {
 	})
 }
 
-func TestA3_SettlementWaitsForANewCredential(t *testing.T) {
+// Rules: A3
+func TestCredentials_SettlementWaitsForANewCredential(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		renewed := time.Now().Add(45 * time.Second)
 		f.onSettle = func(context.Context, int, string) (bool, error) {

@@ -26,7 +26,7 @@ func enqueueWithSettings(t *testing.T, c *Client) {
 	require.Zero(t, time.Since(began))
 }
 
-func TestAnEnqueueDeclaresItsSettingsOnceTheServerIsBack(t *testing.T) {
+func TestDeclare_AnEnqueueDeclaresItsSettingsOnceTheServerIsBack(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
 		enqueueWithSettings(t, c)
@@ -43,7 +43,7 @@ func TestAnEnqueueDeclaresItsSettingsOnceTheServerIsBack(t *testing.T) {
 	})
 }
 
-func TestARefusedDeclarationIsNotRepeated(t *testing.T) {
+func TestDeclare_ARefusedDeclarationIsNotRepeated(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onDeclare = func(context.Context, int) error {
 			return failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
@@ -56,7 +56,7 @@ func TestARefusedDeclarationIsNotRepeated(t *testing.T) {
 	})
 }
 
-func TestCloseWaitsBrieflyForADeclaration(t *testing.T) {
+func TestDeclare_CloseWaitsBrieflyForADeclaration(t *testing.T) {
 	for name, test := range map[string]struct {
 		down        bool
 		takes, want time.Duration
@@ -79,7 +79,7 @@ func TestCloseWaitsBrieflyForADeclaration(t *testing.T) {
 	}
 }
 
-func TestAlternatingSettingsAreEachDeclaredOnce(t *testing.T) {
+func TestDeclare_AlternatingSettingsAreEachDeclaredOnce(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		for i := range 6 {
 			q := rawQueue(c).WithSettings(QueueSettings{MaxAttempts: new(int32(1 + i%2))})

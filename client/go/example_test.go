@@ -19,7 +19,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// The examples without output need a server; see TestExamplesWithServer.
+// The examples without output need a server; see TestRunExamples_ExamplesWithServer.
 var (
 	ctx    = context.Background()
 	client *queuebox.Client // from Dial

@@ -18,7 +18,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestT6_LossSignalCancelsHandler(t *testing.T) {
+// Rules: T6
+func TestHeartbeat_LossSignalCancelsHandler(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		causes := make(chan error, 1)
@@ -49,7 +50,8 @@ func TestT6_LossSignalCancelsHandler(t *testing.T) {
 	})
 }
 
-func TestT6_ASignalDuringTheSettlementIsIgnored(t *testing.T) {
+// Rules: T6
+func TestHeartbeat_ASignalDuringTheSettlementIsIgnored(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			f.signal(&queueboxv1.HeartbeatResponse{Revocations: []*queueboxv1.Revocation{{MessageId: "m1", ClaimToken: "t1", ClaimLost: true}}})
@@ -70,7 +72,8 @@ func TestT6_ASignalDuringTheSettlementIsIgnored(t *testing.T) {
 	})
 }
 
-func TestT6_CancelSignalReachesHandler(t *testing.T) {
+// Rules: T6
+func TestHeartbeat_CancelSignalReachesHandler(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		requested := make(chan time.Time, 1)
@@ -91,7 +94,8 @@ func TestT6_CancelSignalReachesHandler(t *testing.T) {
 	})
 }
 
-func TestK9_CloseStopsStreamingWorker(t *testing.T) {
+// Rules: K9
+func TestHeartbeat_CloseStopsStreamingWorker(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(ctx context.Context, _ *Handle) error {
@@ -109,7 +113,8 @@ func TestK9_CloseStopsStreamingWorker(t *testing.T) {
 	})
 }
 
-func TestT5_ClaimsMoveToTheNextStream(t *testing.T) {
+// Rules: T5
+func TestHeartbeat_ClaimsMoveToTheNextStream(t *testing.T) {
 	for name, end := range map[string]func(*fake){
 		"draining": func(f *fake) { f.signal(&queueboxv1.HeartbeatResponse{Draining: true}) },
 		"broken":   (*fake).disconnect,
@@ -130,7 +135,8 @@ func TestT5_ClaimsMoveToTheNextStream(t *testing.T) {
 	}
 }
 
-func TestK1_LeasesAreRenewedWhereNoStreamPasses(t *testing.T) {
+// Rules: K1
+func TestHeartbeat_LeasesAreRenewedWhereNoStreamPasses(t *testing.T) {
 	for name, serve := range map[string]func(heartbeatServer) error{
 		"refused": func(heartbeatServer) error { return status.Error(codes.Unimplemented, "no streams") },
 		"buffered": func(stream heartbeatServer) error {
@@ -181,7 +187,9 @@ func sleepFor(d time.Duration) Handler {
 }
 
 // Closing the stream would end the lease, so not even a renewal that times out may close it.
-func TestT3_ReleaseOnCloseHoldsOneStreamFromStartToStop(t *testing.T) {
+//
+// Rules: T3
+func TestHeartbeat_ReleaseOnCloseHoldsOneStreamFromStartToStop(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, n int, _ *queueboxv1.BatchRenewRequest) (_ *queueboxv1.BatchRenewResponse, _ error) {
 			if n == 1 {

@@ -22,7 +22,8 @@ func throttled() error {
 	return st.Err()
 }
 
-func TestA10_ThrottledEnqueueIsRetriedWithoutAKey(t *testing.T) {
+// Rules: A10
+func TestLimits_ThrottledEnqueueIsRetriedWithoutAKey(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onEnqueue = func(_ context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			if n == 7 {
@@ -40,7 +41,8 @@ func TestA10_ThrottledEnqueueIsRetriedWithoutAKey(t *testing.T) {
 	}, WithRequestTimeout(31*time.Second))
 }
 
-func TestA10_ThrottledWorkerWaitsForTheRetryDelay(t *testing.T) {
+// Rules: A10
+func TestLimits_ThrottledWorkerWaitsForTheRetryDelay(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(_ context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if n < 2 {

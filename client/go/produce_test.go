@@ -25,7 +25,8 @@ func requireError(t *testing.T, err, sentinel error) *Error {
 	return e
 }
 
-func TestK12_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
+// Rules: K12
+func TestProduce_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
@@ -48,7 +49,8 @@ func TestK12_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
 	})
 }
 
-func TestK12_UnansweredEnqueueMayHaveBeenApplied(t *testing.T) {
+// Rules: K12
+func TestProduce_UnansweredEnqueueMayHaveBeenApplied(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onEnqueue = func(ctx context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
 			if n == 1 { // the retry of the second message finds no connection
@@ -67,7 +69,8 @@ func TestK12_UnansweredEnqueueMayHaveBeenApplied(t *testing.T) {
 	}, WithRequestTimeout(time.Minute), WithoutGeneratedKeys())
 }
 
-func TestK13_InvalidArgumentsFailLocally(t *testing.T) {
+// Rules: K13
+func TestProduce_InvalidArgumentsFailLocally(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		const latin1 = "caf\xe9"
 		f.put(1)
@@ -105,7 +108,8 @@ func TestEnqueue_ResponseWithoutAnIDIsAnError(t *testing.T) {
 	})
 }
 
-func TestK12_EnqueueWithoutAKeyIsRetriedOnlyIfNothingChanged(t *testing.T) {
+// Rules: K12
+func TestProduce_EnqueueWithoutAKeyIsRetriedOnlyIfNothingChanged(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		failures := []error{
 			failure(t, codes.Unavailable, ReasonDraining, nil),
@@ -121,7 +125,7 @@ func TestK12_EnqueueWithoutAKeyIsRetriedOnlyIfNothingChanged(t *testing.T) {
 	}, WithoutGeneratedKeys())
 }
 
-func TestAGeneratedKeyMakesAnEnqueueSafeToRepeat(t *testing.T) {
+func TestProduce_AGeneratedKeyMakesAnEnqueueSafeToRepeat(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var keys []string
 		f.onEnqueue = func(_ context.Context, n int, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {

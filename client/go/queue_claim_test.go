@@ -11,7 +11,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestATypedClaimReturnsOnlyWhatItsHandlerWouldReceive(t *testing.T) {
+func TestQueueClaim_ATypedClaimReturnsOnlyWhatItsHandlerWouldReceive(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
 		f.ready[1].Message.Attributes = map[string]string{taskAttribute: "other"}
@@ -44,7 +44,7 @@ func TestATypedClaimReturnsOnlyWhatItsHandlerWouldReceive(t *testing.T) {
 	})
 }
 
-func TestATypedClaimDoesNotWorkThroughABacklogOfOtherTasks(t *testing.T) {
+func TestQueueClaim_ATypedClaimDoesNotWorkThroughABacklogOfOtherTasks(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(300)
 		jobs, err := NewResultTask[string, any](rawQueue(c).Queue, "other").Claim(t.Context(), ClaimOptions{})
@@ -58,7 +58,7 @@ type panickingPayload struct{}
 
 func (*panickingPayload) UnmarshalJSON([]byte) error { panic("no total") }
 
-func TestATypedClaimRetriesAMessageWhoseDecodingPanics(t *testing.T) {
+func TestQueueClaim_ATypedClaimRetriesAMessageWhoseDecodingPanics(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		f.ready[0].Message.Payload = []byte("{}")

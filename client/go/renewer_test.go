@@ -33,7 +33,8 @@ func requireLost(t *testing.T, err error, cause string) {
 	require.Equal(t, cause, e.Cause)
 }
 
-func TestK1_RenewsEveryThirdOfLease(t *testing.T) {
+// Rules: K1
+func TestRenewer_RenewsEveryThirdOfLease(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
@@ -55,7 +56,9 @@ func TestK1_RenewsEveryThirdOfLease(t *testing.T) {
 }
 
 // The server reports what is left after each slow write, and the client counts that from its request.
-func TestK2_SlowDatabaseCostsNoClaim(t *testing.T) {
+//
+// Rules: K2
+func TestRenewer_SlowDatabaseCostsNoClaim(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		const write = 3 * time.Second
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
@@ -80,7 +83,8 @@ func TestK2_SlowDatabaseCostsNoClaim(t *testing.T) {
 	})
 }
 
-func TestR8_CappedLeaseTimesOutWithoutExtraRenewals(t *testing.T) {
+// Rules: R8
+func TestRenewer_CappedLeaseTimesOutWithoutExtraRenewals(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		const limit = 42 * time.Second
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
@@ -98,7 +102,8 @@ func TestR8_CappedLeaseTimesOutWithoutExtraRenewals(t *testing.T) {
 	})
 }
 
-func TestK1_RenewalsAreBatchedPerQueue(t *testing.T) {
+// Rules: K1
+func TestRenewer_RenewalsAreBatchedPerQueue(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		// Stagger the claims so that their first renewals are scheduled at different times.
 		for range 5 {
@@ -115,7 +120,8 @@ func TestK1_RenewalsAreBatchedPerQueue(t *testing.T) {
 	})
 }
 
-func TestK1_RenewalBatchLimit(t *testing.T) {
+// Rules: K1
+func TestRenewer_RenewalBatchLimit(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2500)
 		hs := claimN(t, c, 1000)
@@ -138,7 +144,8 @@ func TestK1_RenewalBatchLimit(t *testing.T) {
 	})
 }
 
-func TestK1_HungRenewalDoesNotDelayOthers(t *testing.T) {
+// Rules: K1
+func TestRenewer_HungRenewalDoesNotDelayOthers(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		hangs := make(chan struct{})
 		f.onRenew = func(ctx context.Context, n int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
@@ -166,7 +173,8 @@ func TestK1_HungRenewalDoesNotDelayOthers(t *testing.T) {
 	})
 }
 
-func TestK2_FirstDeadlineStartsAtTheRequest(t *testing.T) {
+// Rules: K2
+func TestRenewer_FirstDeadlineStartsAtTheRequest(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return nil, errDown
@@ -183,7 +191,8 @@ func TestK2_FirstDeadlineStartsAtTheRequest(t *testing.T) {
 	})
 }
 
-func TestK2_DeadlineStartsAtRenewalSendTime(t *testing.T) {
+// Rules: K2
+func TestRenewer_DeadlineStartsAtRenewalSendTime(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var sent time.Duration
 		f.onRenew = func(_ context.Context, n int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
@@ -201,7 +210,8 @@ func TestK2_DeadlineStartsAtRenewalSendTime(t *testing.T) {
 	})
 }
 
-func TestK2_HandleExpiresIfServerHangs(t *testing.T) {
+// Rules: K2
+func TestRenewer_HandleExpiresIfServerHangs(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(ctx context.Context, _ int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			<-ctx.Done()
@@ -214,7 +224,8 @@ func TestK2_HandleExpiresIfServerHangs(t *testing.T) {
 	})
 }
 
-func TestK2_ClaimSurvivesShortOutage(t *testing.T) {
+// Rules: K2
+func TestRenewer_ClaimSurvivesShortOutage(t *testing.T) {
 	for _, failure := range []error{errDown, status.Error(codes.Internal, "broken"), status.Error(codes.Unauthenticated, "old token")} {
 		t.Run(status.Code(failure).String(), func(t *testing.T) {
 			withFake(t, func(t *testing.T, f *fake, c *Client) {
@@ -236,7 +247,8 @@ func TestK2_ClaimSurvivesShortOutage(t *testing.T) {
 	}
 }
 
-func TestK2_ClaimSurvivesReconnects(t *testing.T) {
+// Rules: K2
+func TestRenewer_ClaimSurvivesReconnects(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
@@ -248,7 +260,8 @@ func TestK2_ClaimSurvivesReconnects(t *testing.T) {
 	})
 }
 
-func TestK2_ItemErrorIsRetriedUntilDeadline(t *testing.T) {
+// Rules: K2
+func TestRenewer_ItemErrorIsRetriedUntilDeadline(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			resp := &queueboxv1.BatchRenewResponse{}
@@ -272,7 +285,8 @@ func TestK2_ItemErrorIsRetriedUntilDeadline(t *testing.T) {
 	})
 }
 
-func TestK2_MismatchedResponseIsIgnored(t *testing.T) {
+// Rules: K2
+func TestRenewer_MismatchedResponseIsIgnored(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{f.renewed(false)}}, nil
@@ -284,7 +298,8 @@ func TestK2_MismatchedResponseIsIgnored(t *testing.T) {
 	})
 }
 
-func TestK2_ShorterLeaseShortensDeadline(t *testing.T) {
+// Rules: K2
+func TestRenewer_ShorterLeaseShortensDeadline(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		var sent time.Duration
 		f.onRenew = func(_ context.Context, n int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
@@ -301,7 +316,8 @@ func TestK2_ShorterLeaseShortensDeadline(t *testing.T) {
 	})
 }
 
-func TestK2_ReplayedClaimIsRenewedBeforeExpiry(t *testing.T) {
+// Rules: K2
+func TestRenewer_ReplayedClaimIsRenewedBeforeExpiry(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.setLease(3 * time.Second)
 		f.put(1)
@@ -314,7 +330,8 @@ func TestK2_ReplayedClaimIsRenewedBeforeExpiry(t *testing.T) {
 	})
 }
 
-func TestK3_LostClaimCancelsWithin100Milliseconds(t *testing.T) {
+// Rules: K3
+func TestRenewer_LostClaimCancelsWithin100Milliseconds(t *testing.T) {
 	for _, cause := range []string{CauseLeaseExpired, CauseSuperseded, CauseRevoked, CauseCancelled, CauseNotClaimed} {
 		t.Run(cause, func(t *testing.T) {
 			withFake(t, func(t *testing.T, f *fake, c *Client) {
@@ -360,7 +377,8 @@ func tryAllSettlements(ctx context.Context, h *Handle) []error {
 	return []error{complete, retry, deadLetter, release}
 }
 
-func TestK3_MissingOrSettledMessageLosesClaim(t *testing.T) {
+// Rules: K3
+func TestRenewer_MissingOrSettledMessageLosesClaim(t *testing.T) {
 	for _, reason := range []queueboxv1.ErrorReason{
 		queueboxv1.ErrorReason_ERROR_REASON_MESSAGE_NOT_FOUND, queueboxv1.ErrorReason_ERROR_REASON_CLAIM_SETTLED,
 	} {
@@ -384,7 +402,8 @@ func TestK3_MissingOrSettledMessageLosesClaim(t *testing.T) {
 	}
 }
 
-func TestR6_CancelRequestKeepsClaim(t *testing.T) {
+// Rules: R6
+func TestRenewer_CancelRequestKeepsClaim(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, n int, _ *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{f.renewed(n > 0)}}, nil
@@ -403,7 +422,8 @@ func TestR6_CancelRequestKeepsClaim(t *testing.T) {
 	})
 }
 
-func TestK9_CloseEndsHandlesAndRenewals(t *testing.T) {
+// Rules: K9
+func TestRenewer_CloseEndsHandlesAndRenewals(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		hs := claimN(t, c, 2)
@@ -421,7 +441,8 @@ func TestK9_CloseEndsHandlesAndRenewals(t *testing.T) {
 	})
 }
 
-func TestK9_RenewerExitsWhenIdle(t *testing.T) {
+// Rules: K9
+func TestRenewer_ExitsWhenIdle(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		for _, h := range claimN(t, c, 2) {
@@ -456,7 +477,9 @@ func TestHandle_ContextInheritsValuesButNotCancellation(t *testing.T) {
 }
 
 // Handle.resume calls add after unlocking, so another goroutine can settle the handle first.
-func TestK4_SettledHandleIsNotAddedAgain(t *testing.T) {
+//
+// Rules: K4
+func TestRenewer_SettledHandleIsNotAddedAgain(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			time.Sleep(time.Second) // lets virtual time advance if the client renews in a loop

@@ -17,9 +17,9 @@ import (
 
 var server = flag.String("server", "", "address of an empty server for the examples that need one")
 
-// TestExamplesWithServer runs the examples that need a server. This module does not depend on the
+// TestRunExamples_ExamplesWithServer runs the examples that need a server. This module does not depend on the
 // server, so test/sdk starts one.
-func TestExamplesWithServer(t *testing.T) {
+func TestRunExamples_ExamplesWithServer(t *testing.T) {
 	if *server == "" {
 		t.Skip("run make test SUITE=sdks")
 	}

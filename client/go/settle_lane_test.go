@@ -64,7 +64,8 @@ func (f *fake) batchSizes() []int {
 	return out
 }
 
-func TestS11_ConcurrentSettlementsAreBatched(t *testing.T) {
+// Rules: S11
+func TestSettleLane_ConcurrentSettlementsAreBatched(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.delayFirstSettle()
 		f.put(2500)
@@ -93,7 +94,8 @@ func TestS11_ConcurrentSettlementsAreBatched(t *testing.T) {
 	})
 }
 
-func TestS11_SingleSettlementIsUnary(t *testing.T) {
+// Rules: S11
+func TestSettleLane_SingleSettlementIsUnary(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(10)
 		for _, h := range claimN(t, c, 10) {
@@ -105,7 +107,8 @@ func TestS11_SingleSettlementIsUnary(t *testing.T) {
 	})
 }
 
-func TestS11_RejectedItemDoesNotFailBatch(t *testing.T) {
+// Rules: S11
+func TestSettleLane_RejectedItemDoesNotFailBatch(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, n int, method string) (bool, error) {
 			switch {
@@ -148,7 +151,8 @@ func TestS11_RejectedItemDoesNotFailBatch(t *testing.T) {
 	})
 }
 
-func TestS5_FailedBatchIsRetriedPerHandle(t *testing.T) {
+// Rules: S5
+func TestSettleLane_FailedBatchIsRetriedPerHandle(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			if time.Since(f.began) < 14*time.Second {
@@ -189,7 +193,8 @@ func TestS5_FailedBatchIsRetriedPerHandle(t *testing.T) {
 	})
 }
 
-func TestS11_MismatchedResultsAreRetried(t *testing.T) {
+// Rules: S11
+func TestSettleLane_MismatchedResultsAreRetried(t *testing.T) {
 	for name, responses := range map[string]func([]*queueboxv1.SettleResult) []*queueboxv1.SettleResult{
 		"one too few":        func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { return r[1:] },
 		"one too many":       func(r []*queueboxv1.SettleResult) []*queueboxv1.SettleResult { return append(r, r[0]) },
@@ -394,7 +399,8 @@ func TestSettle_StalledRPCDoesNotBlockLane(t *testing.T) {
 	})
 }
 
-func TestK3_ExpiredSettlementIsNotSent(t *testing.T) {
+// Rules: K3
+func TestSettleLane_ExpiredSettlementIsNotSent(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, _ int, _ string) (bool, error) {
 			<-ctx.Done()
@@ -430,7 +436,8 @@ func TestK3_ExpiredSettlementIsNotSent(t *testing.T) {
 	})
 }
 
-func TestK9_CloseFailsQueuedSettlements(t *testing.T) {
+// Rules: K9
+func TestSettleLane_CloseFailsQueuedSettlements(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, _ int, _ string) (bool, error) {
 			<-ctx.Done()

@@ -18,7 +18,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestK4_RenewalStopsBeforeTheSettlementIsSent(t *testing.T) {
+// Rules: K4
+func TestSettle_RenewalStopsBeforeTheSettlementIsSent(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, n int, _ string) (bool, error) {
 			if n < 2 {
@@ -39,7 +40,8 @@ func TestK4_RenewalStopsBeforeTheSettlementIsSent(t *testing.T) {
 	})
 }
 
-func TestS12_LateRenewalResponseIsIgnored(t *testing.T) {
+// Rules: S12
+func TestSettle_LateRenewalResponseIsIgnored(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		sent := make(chan struct{})
 		settled := make(chan struct{})
@@ -63,7 +65,8 @@ func TestS12_LateRenewalResponseIsIgnored(t *testing.T) {
 	})
 }
 
-func TestK5_SecondSettlementFailsLocally(t *testing.T) {
+// Rules: K5
+func TestSettle_SecondSettlementFailsLocally(t *testing.T) {
 	methods := map[string]func(context.Context, *Handle) error{
 		"complete": func(ctx context.Context, h *Handle) error { _, err := h.Complete(ctx); return err },
 		"retry":    func(ctx context.Context, h *Handle) error { _, err := h.Retry(ctx, nil); return err },
@@ -90,7 +93,8 @@ func TestK5_SecondSettlementFailsLocally(t *testing.T) {
 	}
 }
 
-func TestK5_OnlyOneConcurrentSettlementIsSent(t *testing.T) {
+// Rules: K5
+func TestSettle_OnlyOneConcurrentSettlementIsSent(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]
@@ -114,7 +118,8 @@ func TestK5_OnlyOneConcurrentSettlementIsSent(t *testing.T) {
 	})
 }
 
-func TestS5_LostResponseIsRetriedWithSameToken(t *testing.T) {
+// Rules: S5
+func TestSettle_LostResponseIsRetriedWithSameToken(t *testing.T) {
 	for name, lose := range map[string]func(f *fake, ctx context.Context) error{
 		"unavailable": func(*fake, context.Context) error { return errDown },
 		"connection":  func(f *fake, _ context.Context) error { f.disconnect(); return errDown },
@@ -146,7 +151,8 @@ func TestS5_LostResponseIsRetriedWithSameToken(t *testing.T) {
 	}
 }
 
-func TestS5_OutcomeUnknownAtLocalDeadline(t *testing.T) {
+// Rules: S5
+func TestSettle_OutcomeUnknownAtLocalDeadline(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) { return false, errDown }
 		f.put(1)
@@ -165,7 +171,8 @@ func TestS5_OutcomeUnknownAtLocalDeadline(t *testing.T) {
 	})
 }
 
-func TestS5_ContextDeadlineStopsRetries(t *testing.T) {
+// Rules: S5
+func TestSettle_ContextDeadlineStopsRetries(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) { return false, errDown }
 		f.put(1)
@@ -238,7 +245,8 @@ func TestSettle_RejectionAfterLostResponseIsUnknown(t *testing.T) {
 	})
 }
 
-func TestS6_ConflictReportsRecordedOutcome(t *testing.T) {
+// Rules: S6
+func TestSettle_ConflictReportsRecordedOutcome(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.FailedPrecondition, ReasonClaimSettled, map[string]string{"outcome": "RETRIED"})
@@ -254,7 +262,8 @@ func TestS6_ConflictReportsRecordedOutcome(t *testing.T) {
 	})
 }
 
-func TestS8_LostClaimIsNotRetried(t *testing.T) {
+// Rules: S8
+func TestSettle_LostClaimIsNotRetried(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.FailedPrecondition, ReasonClaimLost, map[string]string{"cause": CauseSuperseded})
@@ -269,7 +278,8 @@ func TestS8_LostClaimIsNotRetried(t *testing.T) {
 	})
 }
 
-func TestS3_SettlementRequestFields(t *testing.T) {
+// Rules: S3
+func TestSettle_SettlementRequestFields(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(6)
 		hs := claimN(t, c, 6)
@@ -311,7 +321,8 @@ func TestS3_SettlementRequestFields(t *testing.T) {
 	})
 }
 
-func TestK2_SuspendedProcessDoesNotSettleExpiredClaim(t *testing.T) {
+// Rules: K2
+func TestSettle_SuspendedProcessDoesNotSettleExpiredClaim(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		h := claimN(t, c, 1)[0]

@@ -13,7 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestK15AnUnknownTaskIsReleased(t *testing.T) {
+// Rules: K15
+func TestTask_AnUnknownTaskIsReleased(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		f.ready[0].Message.Attributes = map[string]string{taskAttribute: "known"}
@@ -34,7 +35,8 @@ func TestK15AnUnknownTaskIsReleased(t *testing.T) {
 	})
 }
 
-func TestK15EachMessageGoesToTheHandlerOfItsTask(t *testing.T) {
+// Rules: K15
+func TestTask_EachMessageGoesToTheHandlerOfItsTask(t *testing.T) {
 	for _, test := range []struct {
 		tasks []string
 		want  map[string]string
@@ -61,12 +63,12 @@ func TestK15EachMessageGoesToTheHandlerOfItsTask(t *testing.T) {
 	}
 }
 
-func TestTheWildcardTaskCannotBeEnqueued(t *testing.T) {
+func TestTask_TheWildcardTaskCannotBeEnqueued(t *testing.T) {
 	_, err := NewResultTask[string, any](rawQueue(nil).Queue, "*").Encode("")
 	require.ErrorIs(t, err, ErrInvalidArgument)
 }
 
-func TestEachTaskKeepsItsTimeout(t *testing.T) {
+func TestTask_EachTaskKeepsItsTimeout(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
 		w := NewWorker(c, WorkerConfig{HandlerTimeout: time.Minute})
@@ -88,7 +90,7 @@ func TestEachTaskKeepsItsTimeout(t *testing.T) {
 	})
 }
 
-func TestTasksCannotDisagreeAboutTheirQueue(t *testing.T) {
+func TestTasks_CannotDisagreeAboutTheirQueue(t *testing.T) {
 	withFake(t, func(t *testing.T, _ *fake, c *Client) {
 		handler := func(context.Context, *Job[string]) (any, error) { return nil, nil }
 		q := rawQueue(c).WithSettings(QueueSettings{MaxBackoff: time.Hour})
@@ -111,7 +113,8 @@ func TestTasksCannotDisagreeAboutTheirQueue(t *testing.T) {
 	})
 }
 
-func TestK11AnUnencodableResultIsDroppedAndItsFollowUpsAreKept(t *testing.T) {
+// Rules: K11
+func TestTask_AnUnencodableResultIsDroppedAndItsFollowUpsAreKept(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		w := NewWorker(c, WorkerConfig{})
@@ -127,7 +130,8 @@ func TestK11AnUnencodableResultIsDroppedAndItsFollowUpsAreKept(t *testing.T) {
 	})
 }
 
-func TestK11AnInvalidFollowUpIsDeadLettered(t *testing.T) {
+// Rules: K11
+func TestTask_AnInvalidFollowUpIsDeadLettered(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
 			if method != "complete" {
@@ -148,7 +152,8 @@ func TestK11AnInvalidFollowUpIsDeadLettered(t *testing.T) {
 	})
 }
 
-func TestK16AWorkerIsStuckWhileAllItsHandlersIgnoreTheirCancellation(t *testing.T) {
+// Rules: K16
+func TestTask_AWorkerIsStuckWhileAllItsHandlersIgnoreTheirCancellation(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		w := NewWorker(c, WorkerConfig{Concurrency: 2, HandlerTimeout: time.Second, StopTimeout: time.Minute})
 		unblock := make(chan struct{})
@@ -175,7 +180,8 @@ func TestK16AWorkerIsStuckWhileAllItsHandlersIgnoreTheirCancellation(t *testing.
 	})
 }
 
-func TestK16APermanentErrorFailsTheWorker(t *testing.T) {
+// Rules: K16
+func TestTask_APermanentErrorFailsTheWorker(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			return nil, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
@@ -189,7 +195,8 @@ func TestK16APermanentErrorFailsTheWorker(t *testing.T) {
 	})
 }
 
-func TestK16ABusyWorkerIsHealthyAgainAfterReconnecting(t *testing.T) {
+// Rules: K16
+func TestTask_ABusyWorkerIsHealthyAgainAfterReconnecting(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
 		w := NewWorker(c, WorkerConfig{})
@@ -204,7 +211,8 @@ func TestK16ABusyWorkerIsHealthyAgainAfterReconnecting(t *testing.T) {
 	})
 }
 
-func TestK11AResultWhoseEncodingPanicsIsDropped(t *testing.T) {
+// Rules: K11
+func TestTask_AResultWhoseEncodingPanicsIsDropped(t *testing.T) {
 	unprintable := &faultyError{method: "Error"}
 	unprintable.fail = func() { panic(unprintable) }
 	for text, fail := range map[string]func(){"panic: boom": func() { panic("boom") }, "faultyError": unprintable.fail} {

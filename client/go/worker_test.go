@@ -46,7 +46,8 @@ func (r *running) end() (time.Duration, error) {
 	return time.Since(began), err
 }
 
-func TestK7_ClaimsUpToConcurrency(t *testing.T) {
+// Rules: K7
+func TestWorker_ClaimsUpToConcurrency(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(50)
 		var now, peak atomic.Int32
@@ -76,7 +77,8 @@ func TestK7_ClaimsUpToConcurrency(t *testing.T) {
 	})
 }
 
-func TestK7_ABusyWorkerClaimsNothing(t *testing.T) {
+// Rules: K7
+func TestWorker_ABusyWorkerClaimsNothing(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
 		release := make(chan struct{})
@@ -95,7 +97,8 @@ func TestK7_ABusyWorkerClaimsNothing(t *testing.T) {
 	})
 }
 
-func TestK7_HandlerResultSelectsSettlement(t *testing.T) {
+// Rules: K7
+func TestWorker_HandlerResultSelectsSettlement(t *testing.T) {
 	broken := errors.New("downstream broken")
 	cases := []struct {
 		name    string
@@ -165,7 +168,8 @@ func TestK7_HandlerResultSelectsSettlement(t *testing.T) {
 	}
 }
 
-func TestK7_RejectedDeadLetterBecomesRetry(t *testing.T) {
+// Rules: K7
+func TestWorker_RejectedDeadLetterBecomesRetry(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
 			if method == "dead-letter" {
@@ -183,7 +187,8 @@ func TestK7_RejectedDeadLetterBecomesRetry(t *testing.T) {
 	})
 }
 
-func TestK7_UnsettledClaimIsAbandoned(t *testing.T) {
+// Rules: K7
+func TestWorker_UnsettledClaimIsAbandoned(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
@@ -197,7 +202,8 @@ func TestK7_UnsettledClaimIsAbandoned(t *testing.T) {
 	})
 }
 
-func TestK7_StopWaitsEightyPercentThenReleasesTheRest(t *testing.T) {
+// Rules: K7
+func TestWorker_StopWaitsEightyPercentThenReleasesTheRest(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(4)
 		var interrupted atomic.Int64
@@ -243,7 +249,9 @@ func TestK7_StopWaitsEightyPercentThenReleasesTheRest(t *testing.T) {
 }
 
 // A graceful shutdown logs one summary instead of a warning per handler. Panics are still logged.
-func TestK7_ShutdownLogsSummary(t *testing.T) {
+//
+// Rules: K7
+func TestWorker_ShutdownLogsSummary(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(4)
 		var log bytes.Buffer
@@ -276,7 +284,8 @@ func TestK7_ShutdownLogsSummary(t *testing.T) {
 	})
 }
 
-func TestK7_ShutdownRespectsStopTimeout(t *testing.T) {
+// Rules: K7
+func TestWorker_ShutdownRespectsStopTimeout(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(3)
 		unblock := make(chan struct{})
@@ -322,7 +331,8 @@ func TestK7_ShutdownRespectsStopTimeout(t *testing.T) {
 	})
 }
 
-func TestK7_FailedReleaseAbandonsClaim(t *testing.T) {
+// Rules: K7
+func TestWorker_FailedReleaseAbandonsClaim(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {
 			return false, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
@@ -343,7 +353,8 @@ func TestK7_FailedReleaseAbandonsClaim(t *testing.T) {
 	})
 }
 
-func TestK7_DeliveryDuringShutdownIsReleased(t *testing.T) {
+// Rules: K7
+func TestWorker_DeliveryDuringShutdownIsReleased(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var handled atomic.Bool
@@ -367,7 +378,8 @@ func TestK7_DeliveryDuringShutdownIsReleased(t *testing.T) {
 	})
 }
 
-func TestK7_PermanentClaimErrorEndsRun(t *testing.T) {
+// Rules: K7
+func TestWorker_PermanentClaimErrorEndsRun(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(_ context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if n == 0 {
@@ -385,7 +397,8 @@ func TestK7_PermanentClaimErrorEndsRun(t *testing.T) {
 	})
 }
 
-func TestK7_TransientErrorsAreRetried(t *testing.T) {
+// Rules: K7
+func TestWorker_TransientErrorsAreRetried(t *testing.T) {
 	var healed atomic.Bool
 	source := func(context.Context) (string, error) {
 		if !healed.Load() {
@@ -415,7 +428,8 @@ func TestK7_TransientErrorsAreRetried(t *testing.T) {
 	}, WithToken(source))
 }
 
-func TestK8_RedeliveryWaitsForPreviousHandler(t *testing.T) {
+// Rules: K8
+func TestWorker_RedeliveryWaitsForPreviousHandler(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			resp := &queueboxv1.BatchRenewResponse{}
@@ -462,7 +476,8 @@ func TestK8_RedeliveryWaitsForPreviousHandler(t *testing.T) {
 	})
 }
 
-func TestK8_RedeliveryIsReleasedIfPreviousHandlerHangs(t *testing.T) {
+// Rules: K8
+func TestWorker_RedeliveryIsReleasedIfPreviousHandlerHangs(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, _ int, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			resp := &queueboxv1.BatchRenewResponse{}
@@ -510,7 +525,8 @@ func TestK8_RedeliveryIsReleasedIfPreviousHandlerHangs(t *testing.T) {
 	})
 }
 
-func TestK3_LostClaimCancelsHandler(t *testing.T) {
+// Rules: K3
+func TestWorker_LostClaimCancelsHandler(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{lostItem(CauseSuperseded)}}, nil
@@ -551,7 +567,8 @@ func TestWorker_SurvivesAnOutage(t *testing.T) {
 	})
 }
 
-func TestK7_PermanentErrorStopsEveryQueue(t *testing.T) {
+// Rules: K7
+func TestWorker_PermanentErrorStopsEveryQueue(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(_ context.Context, _ int, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
 			if req.GetQueue() == "q" {
@@ -576,7 +593,8 @@ func TestK7_PermanentErrorStopsEveryQueue(t *testing.T) {
 	})
 }
 
-func TestK13_RunRejectsInvalidConfiguration(t *testing.T) {
+// Rules: K13
+func TestWorker_RunRejectsInvalidConfiguration(t *testing.T) {
 	withFake(t, func(t *testing.T, _ *fake, c *Client) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -597,7 +615,8 @@ func TestK13_RunRejectsInvalidConfiguration(t *testing.T) {
 	})
 }
 
-func TestK7_ShutdownDoesNotWaitForConnection(t *testing.T) {
+// Rules: K7
+func TestWorker_ShutdownDoesNotWaitForConnection(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
 		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return nil })

@@ -95,7 +95,7 @@ func TestVersion(t *testing.T) {
 	}
 }
 
-func TestHealthcheckWithoutServer(t *testing.T) {
+func TestCommand_HealthcheckWithoutServer(t *testing.T) {
 	const address = "127.0.0.1:1"
 	var stdout, stderr bytes.Buffer
 	require.Equal(t, exitFailure, run([]string{"healthcheck", "--listen", address}, nil, &stdout, &stderr))
@@ -103,7 +103,7 @@ func TestHealthcheckWithoutServer(t *testing.T) {
 	require.Contains(t, stderr.String(), "healthcheck "+address)
 }
 
-func TestAdminCommandWithoutServer(t *testing.T) {
+func TestCommand_AdminCommandWithoutServer(t *testing.T) {
 	const address = "127.0.0.1:1"
 	var stdout, stderr bytes.Buffer
 	require.Equal(t, exitFailure, run([]string{"queues", "list"}, []string{"QUEUEBOX_SERVER=" + address}, &stdout, &stderr))
@@ -115,7 +115,7 @@ func TestAdminCommandWithoutServer(t *testing.T) {
 
 // In a container, the server and the admin commands share an environment. Each must accept the
 // other's variables.
-func TestServerAndAdminCommandsShareEnvironment(t *testing.T) {
+func TestCommand_ServerAndAdminCommandsShareEnvironment(t *testing.T) {
 	t.Chdir(t.TempDir())
 	var stdout, stderr bytes.Buffer
 	require.Zero(t, run([]string{"migrate"}, []string{"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_SERVER_TLS=true"}, &stdout, &stderr), stderr.String())
@@ -135,7 +135,7 @@ func TestDialAddress(t *testing.T) {
 	}
 }
 
-func TestStorageErrorsHaveRemedyAndHidePassword(t *testing.T) {
+func TestCommand_StorageErrorsHaveRemedyAndHidePassword(t *testing.T) {
 	const postgres = "postgres://u:hunter2@db/q"
 	tests := []struct {
 		url  string
@@ -168,7 +168,7 @@ type denied struct{}
 func (denied) Error() string  { return "denied; do this" }
 func (denied) Advice() string { return "do this" }
 
-func TestInvalidURLIsUsageError(t *testing.T) {
+func TestCommand_InvalidURLIsUsageError(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, tt := range []struct {
 		args []string
@@ -212,7 +212,7 @@ func TestHelp(t *testing.T) {
 
 // Operators search the troubleshooting guide for error text, so each quoted message must match a
 // real one.
-func TestTroubleshootingGuideQuotesRealErrors(t *testing.T) {
+func TestCommand_TroubleshootingGuideQuotesRealErrors(t *testing.T) {
 	page, err := os.ReadFile("../../docs/guides/troubleshoot.md")
 	require.NoError(t, err)
 	t.Chdir(t.TempDir())
@@ -262,14 +262,14 @@ func TestTroubleshootingGuideQuotesRealErrors(t *testing.T) {
 	}
 }
 
-func TestListenErrorsHaveRemedy(t *testing.T) {
+func TestCommand_ListenErrorsHaveRemedy(t *testing.T) {
 	require.ErrorContains(t, explainListen("listen", "127.0.0.1:80", syscall.EACCES), "choose a port above 1023 with --listen")
 	require.ErrorContains(t, explainListen("metrics-listen", "127.0.0.1:1", syscall.EADDRINUSE), "choose another --metrics-listen")
 	other := errors.New("no such host")
 	require.ErrorIs(t, explainListen("listen", "nowhere:1", other), other)
 }
 
-func TestPrintErrorJoinsLines(t *testing.T) {
+func TestCommand_PrintErrorJoinsLines(t *testing.T) {
 	var stderr bytes.Buffer
 	require.Equal(t, 1, printError(&stderr, errors.New("connect:\n\tfirst\r\n\tsecond"), 1))
 	require.Equal(t, "queuebox-server: connect: first second\n", stderr.String())
@@ -320,7 +320,7 @@ type failingWriter struct{}
 func (failingWriter) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 
 // The flag defaults must match server.DefaultConfig, which embedding programs use.
-func TestFlagDefaultsMatchServerDefaults(t *testing.T) {
+func TestCommand_FlagDefaultsMatchServerDefaults(t *testing.T) {
 	var c serveCmd
 	parser, err := kong.New(&c, ops.Limits())
 	require.NoError(t, err)
@@ -344,7 +344,7 @@ func TestLogLevel(t *testing.T) {
 	require.Contains(t, text.String(), "audit", "the audit log ignores the level (A9)")
 }
 
-func TestBannerPrintsIPv4ForWildcard(t *testing.T) {
+func TestCommand_BannerPrintsIPv4ForWildcard(t *testing.T) {
 	require.Equal(t, "127.0.0.1:7422", reachable("[::]:7422"))
 	require.Equal(t, "[::1]:7422", reachable("[::1]:7422"))
 }

@@ -54,7 +54,7 @@ func TestCompletion(t *testing.T) {
 	}
 }
 
-func TestCompletionSuppressesErrors(t *testing.T) {
+func TestCompletion_SuppressesErrors(t *testing.T) {
 	for _, env := range []string{"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_NONSENSE=1", "QUEUEBOX_SERVER=nonsense"} {
 		require.Empty(t, completions(t, "queues get ", env))
 		require.Equal(t, []string{"queues"}, completions(t, "q", env))

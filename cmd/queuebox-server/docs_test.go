@@ -194,7 +194,7 @@ func normalize(text string) string {
 	return text
 }
 
-func TestCLIReferenceCoversEveryCommand(t *testing.T) {
+func TestDocs_CLIReferenceCoversEveryCommand(t *testing.T) {
 	page, _ := cliPage(t)
 	p, err := kong.New(&ops.Commands{}, ops.Limits(), kong.Name("queuebox-server"))
 	require.NoError(t, err)

@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestD21DoctorOmitsCredentials(t *testing.T) {
+// Rules: D21
+func TestDoctor_OmitsCredentials(t *testing.T) {
 	for _, address := range []string{"postgres://u:hunter2@127.0.0.1:1/q", "mysql://u:hunter2@127.0.0.1:1/q", "sqlserver://u:hunter2@127.0.0.1:1?database=q"} {
 		var out bytes.Buffer
 		require.Equal(t, exitFailure, run([]string{"doctor", "--storage=" + address}, nil, &out, &out))
@@ -20,7 +21,8 @@ func TestD21DoctorOmitsCredentials(t *testing.T) {
 	}
 }
 
-func TestD21DoctorAcceptsUnsafeDurabilityOnRequest(t *testing.T) {
+// Rules: D21
+func TestDoctor_AcceptsUnsafeDurabilityOnRequest(t *testing.T) {
 	environ := []string{"QUEUEBOX_STORAGE=sqlite://" + filepath.Join(t.TempDir(), "q.db") + "?synchronous=OFF"}
 	var out bytes.Buffer
 	require.Zero(t, run([]string{"migrate"}, environ, &out, &out))
@@ -29,14 +31,16 @@ func TestD21DoctorAcceptsUnsafeDurabilityOnRequest(t *testing.T) {
 	require.Regexp(t, `warning +durability`, out.String())
 }
 
-func TestD21DoctorSuggestsMigrateForANewDatabase(t *testing.T) {
+// Rules: D21
+func TestDoctor_SuggestsMigrateForANewDatabase(t *testing.T) {
 	var out bytes.Buffer
 	require.Equal(t, exitFailure, run([]string{"doctor", "--storage=sqlite://" + filepath.Join(t.TempDir(), "q.db")}, nil, &out, &out))
 	assert.Contains(t, out.String(), "queuebox-server migrate")
 	assert.Equal(t, 1, strings.Count(out.String(), "run doctor again"), "the skipped checks share one remedy")
 }
 
-func TestA12DoctorWarnsAboutReadableFiles(t *testing.T) {
+// Rules: A12
+func TestDoctor_WarnsAboutReadableFiles(t *testing.T) {
 	t.Chdir(t.TempDir())
 	writeConfig(t, "url", "sqlite://q.db")
 	writeConfig(t, "key.pem", "key")

@@ -160,7 +160,7 @@ func (p *process) readBanner(t *testing.T) (text, grpc, metrics string) {
 // default ports may be in use.
 var anyPort = []string{"QUEUEBOX_LISTEN=127.0.0.1:0", "QUEUEBOX_HTTP_LISTEN=127.0.0.1:0", "QUEUEBOX_METRICS_LISTEN=127.0.0.1:0"}
 
-func TestServerWithoutFlags(t *testing.T) {
+func TestProcess_ServerWithoutFlags(t *testing.T) {
 	dir := t.TempDir()
 	p := start(t, dir, e2e.Binary(t), nil, anyPort)
 	text, grpc, metrics := p.readBanner(t)
@@ -191,7 +191,7 @@ func TestServerWithoutFlags(t *testing.T) {
 	require.Equal(t, exitFailure, check.wait(t), "healthcheck must fail after the server stops")
 }
 
-func TestDefaultHTTPAddressInUse(t *testing.T) {
+func TestProcess_DefaultHTTPAddressInUse(t *testing.T) {
 	if taken, err := net.Listen("tcp", "127.0.0.1:7422"); err == nil {
 		defer func() { _ = taken.Close() }()
 	} else {
@@ -205,7 +205,7 @@ func TestDefaultHTTPAddressInUse(t *testing.T) {
 	require.Regexp(t, "starting without the HTTP API.*choose another --http-listen", p.stderr.String())
 }
 
-func TestInterruptStopsWatch(t *testing.T) {
+func TestProcess_InterruptStopsWatch(t *testing.T) {
 	server := start(t, t.TempDir(), e2e.Binary(t), []string{"serve", "--metrics-listen=off"}, anyPort[:2])
 	var grpc string
 	for grpc == "" {
@@ -239,7 +239,7 @@ func get(t *testing.T, url string) (int, string) {
 	return resp.StatusCode, string(body)
 }
 
-func TestProfilesOnlyOnDebugListener(t *testing.T) {
+func TestProcess_ProfilesOnlyOnDebugListener(t *testing.T) {
 	p := start(t, t.TempDir(), e2e.Binary(t), []string{"serve", "--debug-listen=127.0.0.1:0"}, anyPort)
 	var metrics string
 	for metrics == "" {
@@ -263,7 +263,8 @@ func TestProfilesOnlyOnDebugListener(t *testing.T) {
 	require.Zero(t, p.wait(t), p.stderr)
 }
 
-func TestA14EveryLoopbackListenerChecksTheHost(t *testing.T) {
+// Rules: A14
+func TestProcess_EveryLoopbackListenerChecksTheHost(t *testing.T) {
 	dir, metrics, debug, inbox := t.TempDir(), e2e.FreeAddr(t), e2e.FreeAddr(t), e2e.FreeAddr(t)
 	config := filepath.Join(dir, "queuebox.yaml")
 	require.NoError(t, os.WriteFile(config, []byte("sources: {hook: {queue: q, http: {verify: {scheme: none}}}}"), 0o600))
@@ -306,7 +307,7 @@ func TestInbox_AcceptsSignedWebhooksThroughALocalProxy(t *testing.T) {
 	}
 }
 
-func TestInterruptDrainsServer(t *testing.T) {
+func TestProcess_InterruptDrainsServer(t *testing.T) {
 	p := start(t, t.TempDir(), e2e.Binary(t), []string{"serve"}, anyPort)
 	p.readBanner(t)
 	require.NoError(t, p.cmd.Process.Signal(os.Interrupt))
@@ -326,7 +327,7 @@ func TestJSONLogFormat(t *testing.T) {
 	}
 }
 
-func TestSecondSignalSkipsDrain(t *testing.T) {
+func TestProcess_SecondSignalSkipsDrain(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	p := start(t, t.TempDir(), self, nil, []string{asSignalHelper + "=1"})
@@ -386,7 +387,7 @@ func TestStartupErrors(t *testing.T) {
 }
 
 // Interrupting a slow connection attempt must not be reported as a database outage.
-func TestSignalInterruptsDatabaseConnect(t *testing.T) {
+func TestProcess_SignalInterruptsDatabaseConnect(t *testing.T) {
 	for _, tt := range []struct {
 		command, want string
 		code          int
@@ -427,7 +428,7 @@ func TestMigrateTwice(t *testing.T) {
 
 // On an empty database, the server must refuse to start and suggest the migrate command. It must
 // start once that command has run.
-func TestServerRequiresMigration(t *testing.T) {
+func TestProcess_ServerRequiresMigration(t *testing.T) {
 	for engine, database := range map[string]func(testing.TB) string{
 		"postgres": testdb.Postgres, "mysql": testdb.MySQL, "mssql": testdb.MSSQL,
 	} {

@@ -26,7 +26,8 @@ func runCommand(environ []string, args ...string) (code int, output string) {
 	return run(args, environ, &out, &out), out.String()
 }
 
-func TestRL4RelayTest(t *testing.T) {
+// Rules: RL4
+func TestRelay_Test(t *testing.T) {
 	dir := t.TempDir()
 	payload := writeConfig(t, filepath.Join(dir, "payload"), "\xff")
 	environ := []string{"QUEUEBOX_CONFIG=" + writeConfig(t, filepath.Join(dir, "relay.yaml"), `
@@ -67,7 +68,7 @@ destinations:
 }
 
 // These commands must work where the relay's secrets are not available.
-func TestOtherCommandsIgnoreTheRelaySections(t *testing.T) {
+func TestRelay_OtherCommandsIgnoreTheRelaySections(t *testing.T) {
 	dir := t.TempDir()
 	path := writeConfig(t, filepath.Join(dir, "relay.yaml"), "storage: sqlite://"+filepath.Join(dir, "q.db")+`
 destinations: {out: {http: {url: "https://example.com", sign: [{file: missing}]}}}`)
@@ -78,7 +79,8 @@ destinations: {out: {http: {url: "https://example.com", sign: [{file: missing}]}
 	require.FileExists(t, filepath.Join(dir, "q.db"))
 }
 
-func TestRL1IN4RelayStartupErrors(t *testing.T) {
+// Rules: RL1, IN4
+func TestRelay_StartupErrors(t *testing.T) {
 	for _, tt := range []struct {
 		config, want string
 		code         int
@@ -97,7 +99,8 @@ func TestRL1IN4RelayStartupErrors(t *testing.T) {
 	}
 }
 
-func TestRL1HangupReloadsTheRelay(t *testing.T) {
+// Rules: RL1
+func TestRelay_HangupReloadsTheRelay(t *testing.T) {
 	dir := t.TempDir()
 	path := writeConfig(t, filepath.Join(dir, "relay.yaml"), `routers: {in: {routes: [{to: [old]}]}}`)
 	p := start(t, dir, e2e.Binary(t), nil, append([]string{"QUEUEBOX_CONFIG=" + path}, anyPort...))
@@ -125,7 +128,8 @@ func TestRL1HangupReloadsTheRelay(t *testing.T) {
 	require.Zero(t, p.wait(t))
 }
 
-func TestRL1HangupDuringStartupDoesNotEndTheServer(t *testing.T) {
+// Rules: RL1
+func TestRelay_HangupDuringStartupDoesNotEndTheServer(t *testing.T) {
 	for config, logged := range map[string]string{"": "ignoring SIGHUP", "routers: {in: {routes: [{to: [out]}]}}": "reloaded the relay"} {
 		dir := t.TempDir()
 		pipe := filepath.Join(dir, "url")

@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/internal/config"
 )
 
-func TestA12MistypedCommandsPrintNoSecret(t *testing.T) {
+// Rules: A12
+func TestSecrets_MistypedCommandsPrintNoSecret(t *testing.T) {
 	t.Chdir(t.TempDir())
 	check := func(environ []string, args ...string) {
 		code, output := runCommand(environ, args...)
@@ -53,7 +54,8 @@ func TestA12MistypedCommandsPrintNoSecret(t *testing.T) {
 	check([]string{"QUEUEBOX_TOKEN=opaque-c0ffee"}, "opaque-c0ffee")
 }
 
-func TestA12DataIsNotMasked(t *testing.T) {
+// Rules: A12
+func TestSecrets_DataIsNotMasked(t *testing.T) {
 	dir := t.TempDir()
 	code, output := runCommand(nil, "token", "create", "a", "--grant=admin:*", "--auth-file", filepath.Join(dir, "auth.yaml"))
 	require.Zero(t, code, output)

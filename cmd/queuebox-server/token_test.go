@@ -39,7 +39,7 @@ func TestTokenCommands(t *testing.T) {
 	})
 }
 
-func TestTokenListPrintsOneLinePerToken(t *testing.T) {
+func TestToken_ListPrintsOneLinePerToken(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	secret, err := authn.CreateToken(path, "mailer", []auth.Grant{{Role: auth.Worker, Pattern: "a\tb\nc"}}, time.Time{})
 	require.NoError(t, err)
@@ -49,7 +49,7 @@ func TestTokenListPrintsOneLinePerToken(t *testing.T) {
 	require.Equal(t, authn.TokenID(secret)+`  mailer     never    worker:a\tb\nc`+"\n", rows)
 }
 
-func TestTokenIsRevokedWithoutItsSecretAsAnArgument(t *testing.T) {
+func TestToken_IsRevokedWithoutItsSecretAsAnArgument(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	create := func() string {
 		secret, err := authn.CreateToken(path, "mailer", []auth.Grant{{Role: auth.Worker, Pattern: "*"}}, time.Time{})
@@ -74,7 +74,7 @@ func TestTokenIsRevokedWithoutItsSecretAsAnArgument(t *testing.T) {
 	require.Equal(t, authn.TokenID(kept), left[0].ID)
 }
 
-func TestSecurityOptionsReachTheServer(t *testing.T) {
+func TestToken_SecurityOptionsReachTheServer(t *testing.T) {
 	var c serveCmd
 	_, err := kong.Must(&c).Parse(strings.Fields("--tls-cert=c --tls-key=k --tls-client-ca=ca --auth-file=a" +
 		" --behind-tls-proxy --insecure"))

@@ -33,7 +33,8 @@ func openURLFile(t *testing.T, args ...string) (*urlFile, *lockedBuffer) {
 	return newURLFile(loader, "storage", o.Storage, slog.New(slog.NewTextHandler(log, nil))), log
 }
 
-func TestD25StorageFileKeepsItsLastUsableContents(t *testing.T) {
+// Rules: D25
+func TestURLFile_StorageFileKeepsItsLastUsableContents(t *testing.T) {
 	f, log := openURLFile(t)
 	current := f.source()
 	for _, unusable := range []string{"", "postgres://app:third-pass", "postgres://app:third-password@other/q"} {
@@ -52,12 +53,14 @@ func TestD25StorageFileKeepsItsLastUsableContents(t *testing.T) {
 	require.Equal(t, "*** ***", f.secrets.Text("second-password third-password"))
 }
 
-func TestD25OverriddenStorageFileIsNotRead(t *testing.T) {
+// Rules: D25
+func TestURLFile_OverriddenStorageFileIsNotRead(t *testing.T) {
 	f, _ := openURLFile(t, "--storage="+secondURL)
 	require.Nil(t, f.source())
 }
 
-func TestD25UnusableStorageFileIsReportedWithoutAConnection(t *testing.T) {
+// Rules: D25
+func TestURLFile_UnusableStorageFileIsReportedWithoutAConnection(t *testing.T) {
 	f, _ := openURLFile(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())

@@ -75,13 +75,13 @@ func TestPrecedence(t *testing.T) {
 	}, loader.Settings(o))
 }
 
-func TestNegatedFlagOverridesVariable(t *testing.T) {
+func TestConfig_NegatedFlagOverridesVariable(t *testing.T) {
 	o, _, err := load(t, []string{"--no-create-queues"}, []string{"QUEUEBOX_CREATE_QUEUES=true"})
 	require.NoError(t, err)
 	require.False(t, o.CreateQueues)
 }
 
-func TestConfigFileFromVariable(t *testing.T) {
+func TestConfig_FileFromVariable(t *testing.T) {
 	o, _, err := load(t, nil, []string{"QUEUEBOX_CONFIG=" + write(t, "max-wait: 5s")})
 	require.NoError(t, err)
 	require.Equal(t, 5*time.Second, o.MaxWait)
@@ -89,7 +89,7 @@ func TestConfigFileFromVariable(t *testing.T) {
 
 // Each option must have the same effect whether it is set by a flag, an environment variable or the
 // configuration file.
-func TestEveryOptionFromEverySource(t *testing.T) {
+func TestConfig_EveryOptionFromEverySource(t *testing.T) {
 	secret := write(t, "postgres://host/db\n")
 	other := map[string]string{
 		"config": write(t, ""), "storage": "sqlite://other.db", "storage-file": secret, "listen-url": "postgres://h/d",
@@ -142,7 +142,7 @@ func TestEveryOptionFromEverySource(t *testing.T) {
 	require.Empty(t, other, "no such options")
 }
 
-func TestUnknownNamesAndBadValues(t *testing.T) {
+func TestConfig_UnknownNamesAndBadValues(t *testing.T) {
 	tests := []struct {
 		name    string
 		args    []string
@@ -192,7 +192,7 @@ func TestUnknownNamesAndBadValues(t *testing.T) {
 	}
 }
 
-func TestSecretFromFile(t *testing.T) {
+func TestConfig_SecretFromFile(t *testing.T) {
 	const url = "postgres://u:hunter2@db/queuebox"
 	file := write(t, url+"\n")
 
@@ -219,7 +219,8 @@ func TestSecretFromFile(t *testing.T) {
 	require.ErrorContains(t, err, "listen-url-file: open /nowhere/url")
 }
 
-func TestA1LoopbackRule(t *testing.T) {
+// Rules: A1
+func TestConfig_LoopbackRule(t *testing.T) {
 	tests := []struct {
 		args []string
 		want string // empty if the arguments are valid
@@ -311,14 +312,14 @@ func TestDocsPage(t *testing.T) {
 	require.Equal(t, config.Page(), string(page), "run make generate")
 }
 
-func TestFileRejectsClientOptions(t *testing.T) {
+func TestConfig_FileRejectsClientOptions(t *testing.T) {
 	_, _, err := load(t, []string{"--config", write(t, "server: 127.0.0.1:1\n")}, nil)
 	require.ErrorContains(t, err, `unknown key "server"`)
 	_, _, err = load(t, nil, []string{"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_CA_CERT=/ca.pem"})
 	require.NoError(t, err, "the server must accept the admin commands' variables")
 }
 
-func TestClientOptionsCheck(t *testing.T) {
+func TestConfig_ClientOptionsCheck(t *testing.T) {
 	for _, o := range []config.ClientOptions{
 		{Server: "127.0.0.1:1"}, {Server: "localhost:1"}, {Server: "[::1]:1"}, {Server: "db:1", ServerTLS: true}, {Server: "db:1", CACert: "ca"}, {Server: "db:1", ServerPlaintext: true},
 	} {
@@ -329,7 +330,7 @@ func TestClientOptionsCheck(t *testing.T) {
 	}
 }
 
-func TestClientOptionsFromEnvironment(t *testing.T) {
+func TestConfig_ClientOptionsFromEnvironment(t *testing.T) {
 	require.Equal(t, config.ClientOptions{Server: "127.0.0.1:7420"}, config.NewLoader(nil).Client(nil))
 	require.Equal(t, config.ClientOptions{Server: "db:1", ServerTLS: true}, config.NewLoader([]string{"QUEUEBOX_SERVER=db:1", "QUEUEBOX_SERVER_TLS=true"}).Client(nil))
 	require.Empty(t, config.NewLoader([]string{"QUEUEBOX_SEVER=db:1"}).Client(nil))

@@ -33,7 +33,7 @@ func linkVariables(prefix string) []string {
 	return environ
 }
 
-func TestServiceLinksAreIgnored(t *testing.T) {
+func TestLinks_ServiceLinksAreIgnored(t *testing.T) {
 	services := []string{"QUEUEBOX", "QUEUEBOX_HEADLESS", "QUEUEBOX_DB_1"}
 	// A Service may be named like an option, as queuebox-server and queuebox-storage are.
 	for _, option := range append(config.Table(), config.ClientTable()...) {
@@ -50,7 +50,7 @@ func TestServiceLinksAreIgnored(t *testing.T) {
 	require.Equal(t, "queuebox:7420", config.NewLoader(environ).Client(nil).Server)
 }
 
-func TestMistakesThatResembleServiceLinksAreRejected(t *testing.T) {
+func TestLinks_MistakesThatResembleServiceLinksAreRejected(t *testing.T) {
 	for _, entry := range []string{
 		"QUEUEBOX_PORT=7420",
 		"QUEUEBOX_HTTP_PORT=8080",

@@ -23,7 +23,7 @@ func TestGOGCDisablesTuning(t *testing.T) {
 	require.False(t, Tune(Headroom))
 }
 
-func TestPercentTracksLiveHeap(t *testing.T) {
+func TestGctune_PercentTracksLiveHeap(t *testing.T) {
 	t.Setenv("GOGC", "")
 	before := debug.SetGCPercent(100)
 	t.Cleanup(func() { debug.SetGCPercent(before) })

@@ -25,7 +25,7 @@ func (s partialRetain) Retain(_ context.Context, p storage.RetainParams) (storag
 	return storage.RetainResult{Deleted: p.Limit}, s.err
 }
 
-func TestEveryStoreMethodHasAnOperation(t *testing.T) {
+func TestIntercept_EveryStoreMethodHasAnOperation(t *testing.T) {
 	var seen []storeop.Op
 	store := intercept.Wrap(nil, func(_ context.Context, op storeop.Op, _ func() error) error {
 		seen = append(seen, op)
@@ -53,7 +53,7 @@ func TestEveryStoreMethodHasAnOperation(t *testing.T) {
 	require.ElementsMatch(t, want, seen)
 }
 
-func TestResultIsDiscardedOnlyIfHookReplacesError(t *testing.T) {
+func TestIntercept_ResultIsDiscardedOnlyIfHookReplacesError(t *testing.T) {
 	for _, storeErr := range []error{nil, storage.ErrUnavailable} {
 		next, params := partialRetain{err: storeErr}, storage.RetainParams{Limit: 2}
 		res, err := intercept.Wrap(next, func(_ context.Context, _ storeop.Op, call func() error) error {

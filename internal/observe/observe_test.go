@@ -67,7 +67,7 @@ func TestResultLabels(t *testing.T) {
 	}
 }
 
-func TestEveryMethodIsMeasured(t *testing.T) {
+func TestObserve_EveryMethodIsMeasured(t *testing.T) {
 	s, faulty, reg := open(t)
 	faulty.Inject(faults.Any, faults.Fault{Refuse: true})
 	v := reflect.ValueOf(s)

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/internal/redact"
 )
 
-func TestA12LearnedInputsAreMasked(t *testing.T) {
+// Rules: A12
+func TestRedact_LearnedInputsAreMasked(t *testing.T) {
 	for input, want := range map[string]string{
 		"":                                     "",
 		"127.0.0.1:7420":                       "127.0.0.1:7420",
@@ -42,7 +43,8 @@ func TestA12LearnedInputsAreMasked(t *testing.T) {
 	}
 }
 
-func TestA12CredentialsAreRecognizedByTheirForm(t *testing.T) {
+// Rules: A12
+func TestRedact_CredentialsAreRecognizedByTheirForm(t *testing.T) {
 	for text, want := range map[string]string{
 		"token qbx_" + strings.Repeat("0a", 32) + ".":   "token ***.",
 		"jwt=eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln": "jwt=***",
@@ -58,14 +60,15 @@ func TestA12CredentialsAreRecognizedByTheirForm(t *testing.T) {
 	}
 }
 
-func TestOnlyALongPasswordIsMaskedOutsideItsURL(t *testing.T) {
+func TestRedact_OnlyALongPasswordIsMaskedOutsideItsURL(t *testing.T) {
 	var s redact.Secrets
 	s.Learn("postgres://queuebox:queuebox@db/q?sslmode=disable")
 	s.Learn("postgres://u:correct-horse@db/q")
 	require.Equal(t, "queuebox-server: sslmode=disable, ***", s.Text("queuebox-server: sslmode=disable, correct-horse"))
 }
 
-func TestA12WriterMasksQuotedInputAndKeepsJSONValid(t *testing.T) {
+// Rules: A12
+func TestRedact_WriterMasksQuotedInputAndKeepsJSONValid(t *testing.T) {
 	const input = `postgres://"u":a"b\hunter2@db/q`
 	var s redact.Secrets
 	s.Learn(input)
@@ -78,7 +81,9 @@ func TestA12WriterMasksQuotedInputAndKeepsJSONValid(t *testing.T) {
 }
 
 // A caller could otherwise make a log collector discard the audit records of its own actions.
-func TestA9MaskingKeepsEscapeSequencesWhole(t *testing.T) {
+//
+// Rules: A9
+func TestRedact_MaskingKeepsEscapeSequencesWhole(t *testing.T) {
 	var s redact.Secrets
 	var out strings.Builder
 	const name = "\x1eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln" // a control character, whose escape ends with "e"
@@ -87,7 +92,7 @@ func TestA9MaskingKeepsEscapeSequencesWhole(t *testing.T) {
 	assert.Equal(t, `"\x1e***"`, redact.Text(fmt.Sprintf("%q", name)))
 }
 
-func TestDottedNamesAreNotMistakenForJWTs(t *testing.T) {
+func TestRedact_DottedNamesAreNotMistakenForJWTs(t *testing.T) {
 	for _, name := range []string{"surveyJobResults.production.high", "journeyJobScheduler.europe-west1.dead"} {
 		assert.False(t, redact.HasCredential(name), name)
 		assert.Equal(t, name, redact.Text(name))

@@ -20,7 +20,7 @@ func delays(attempts iter.Seq[int]) (out []int64) {
 	return out
 }
 
-func TestDelayDoublesUpToMaxDelay(t *testing.T) {
+func TestRetry_DelayDoublesUpToMaxDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := Policy{Delay: time.Millisecond, MaxDelay: 5 * time.Millisecond, MaxRetries: 4}
 		require.Equal(t, []int64{0, 1, 2, 4, 5}, delays(p.Attempts(t.Context())))
@@ -29,7 +29,7 @@ func TestDelayDoublesUpToMaxDelay(t *testing.T) {
 	})
 }
 
-func TestJitterSpansItsRange(t *testing.T) {
+func TestRetry_JitterSpansItsRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		got := delays(Policy{Delay: time.Second, JitterPercent: 50, MaxRetries: 1000}.Retries(t.Context()))
 		require.InDelta(t, 550, slices.Min(got), 50)
@@ -37,7 +37,7 @@ func TestJitterSpansItsRange(t *testing.T) {
 	})
 }
 
-func TestContextStopsRetriesButNotTheFirstAttempt(t *testing.T) {
+func TestRetry_ContextStopsRetriesButNotTheFirstAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
 		defer cancel()

@@ -17,7 +17,8 @@ func takeAll(p *share.Pool, owner string) (n int) {
 	return n
 }
 
-func TestA15EachOwnerLeavesHalfOfTheRest(t *testing.T) {
+// Rules: A15
+func TestShare_EachOwnerLeavesHalfOfTheRest(t *testing.T) {
 	p := share.NewPool(16)
 	var got []int
 	for _, owner := range []string{"a", "b", "c", "d", "e", "f"} {
@@ -28,13 +29,14 @@ func TestA15EachOwnerLeavesHalfOfTheRest(t *testing.T) {
 	}
 }
 
-func TestEveryoneTakesTheWholePool(t *testing.T) {
+func TestShare_EveryoneTakesTheWholePool(t *testing.T) {
 	if n := takeAll(share.NewPool(16), share.Everyone); n != 16 {
 		t.Errorf("took %d of 16", n)
 	}
 }
 
-func TestA15TurnsLeaveOnlyAReserve(t *testing.T) {
+// Rules: A15
+func TestShare_TurnsLeaveOnlyAReserve(t *testing.T) {
 	turns := share.Turns{Total: 7, Each: 6, Everyone: 7}
 	p := share.NewTurns(turns)
 	if a, b := takeAll(p, "a"), takeAll(p, "b"); a != 6 || b != 1 {
@@ -52,7 +54,8 @@ func TestA15TurnsLeaveOnlyAReserve(t *testing.T) {
 	}
 }
 
-func TestA15BusyOwnersEndUpWithEqualTurns(t *testing.T) {
+// Rules: A15
+func TestShare_BusyOwnersEndUpWithEqualTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := share.NewTurns(share.Turns{Total: 7, Each: 6})
 		for _, owner := range []string{"a", "b"} {
@@ -70,7 +73,7 @@ func TestA15BusyOwnersEndUpWithEqualTurns(t *testing.T) {
 	})
 }
 
-func TestOversizedRequestRunsAlone(t *testing.T) {
+func TestShare_OversizedRequestRunsAlone(t *testing.T) {
 	p := share.NewPool(4)
 	if !p.TryAcquire("a", 9) || p.TryAcquire("b", 1) {
 		t.Fatal("want the first request granted and the second refused")
@@ -81,7 +84,7 @@ func TestOversizedRequestRunsAlone(t *testing.T) {
 	}
 }
 
-func TestOwnerThatHoldsLeastGoesFirst(t *testing.T) {
+func TestShare_OwnerThatHoldsLeastGoesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := share.NewPool(12)
 		p.TryAcquire("a", 1)
@@ -101,7 +104,7 @@ func TestOwnerThatHoldsLeastGoesFirst(t *testing.T) {
 	})
 }
 
-func TestCancelledWaiterTakesNothingAndUnblocksTheNext(t *testing.T) {
+func TestShare_CancelledWaiterTakesNothingAndUnblocksTheNext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := share.NewPool(8)
 		p.TryAcquire("a", 1)
@@ -127,7 +130,8 @@ func TestCancelledWaiterTakesNothingAndUnblocksTheNext(t *testing.T) {
 	})
 }
 
-func TestA15SmallerRequestGoesFirst(t *testing.T) {
+// Rules: A15
+func TestShare_SmallerRequestGoesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 { // ties are otherwise broken at random
 			p := share.NewPool(4)
@@ -144,7 +148,8 @@ func TestA15SmallerRequestGoesFirst(t *testing.T) {
 	})
 }
 
-func TestA15VictimBelongsToTheOwnerThatHoldsMost(t *testing.T) {
+// Rules: A15
+func TestShare_VictimBelongsToTheOwnerThatHoldsMost(t *testing.T) {
 	type h = share.Holding[string]
 	idle, busy := share.ConnectionRank(true, 0), share.ConnectionRank(false, 1e6)
 	for want, holdings := range map[string][]h{

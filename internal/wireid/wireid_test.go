@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestMessageRoundTrip(t *testing.T) {
+func TestWireid_MessageRoundTrip(t *testing.T) {
 	for _, ref := range []storage.Ref{
 		{},
 		{QueueID: 1, Position: 1},
@@ -29,7 +29,7 @@ func TestMessageRoundTrip(t *testing.T) {
 	}
 }
 
-func TestTokenRoundTrip(t *testing.T) {
+func TestWireid_TokenRoundTrip(t *testing.T) {
 	token := storage.Token{0: 1, 7: 0xff, 15: 9}
 	s := Token(token)
 	require.Len(t, s, 33)
@@ -38,7 +38,8 @@ func TestTokenRoundTrip(t *testing.T) {
 	require.Equal(t, token, got)
 }
 
-func TestR3EmptyTokenIsTheZeroToken(t *testing.T) {
+// Rules: R3
+func TestWireid_EmptyTokenIsTheZeroToken(t *testing.T) {
 	got, err := ParseToken("")
 	require.NoError(t, err)
 	require.Equal(t, storage.Token{}, got)
@@ -74,7 +75,7 @@ func TestMalformedStrings(t *testing.T) {
 	require.ErrorIs(t, err, ErrMalformed)
 }
 
-func TestNegativeNumbersAreMalformed(t *testing.T) {
+func TestWireid_NegativeNumbersAreMalformed(t *testing.T) {
 	for _, ref := range []storage.Ref{{QueueID: -1}, {Position: -1}} {
 		_, err := ParseMessage(Message(ref))
 		require.ErrorIs(t, err, ErrMalformed)
@@ -107,7 +108,7 @@ func flip(s string, i int) string {
 
 // Ids that clients already hold must stay valid, so the encoding must never change. This test
 // compares it with an independent implementation built on the standard library.
-func TestEncodingMatchesBase32(t *testing.T) {
+func TestWireid_EncodingMatchesBase32(t *testing.T) {
 	plain := func(kind byte, raw []byte) string {
 		sum := crc32.Checksum(append([]byte{kind}, raw...), crc32.MakeTable(crc32.Castagnoli))
 		data := binary.BigEndian.AppendUint32(append([]byte(nil), raw...), sum)
@@ -131,7 +132,7 @@ func TestEncodingMatchesBase32(t *testing.T) {
 }
 
 // Parsing is on the hot path: it runs for every message in every request.
-func TestParsingAllocatesNothing(t *testing.T) {
+func TestWireid_ParsingAllocatesNothing(t *testing.T) {
 	id, token := Message(storage.Ref{QueueID: 1, Position: 2}), Token(storage.Token{3})
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		_, err := ParseMessage(id)

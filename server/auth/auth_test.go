@@ -44,7 +44,7 @@ func TestValidateLimits(t *testing.T) {
 	}
 }
 
-func TestRolesIncludeOtherRoles(t *testing.T) {
+func TestAuth_RolesIncludeOtherRoles(t *testing.T) {
 	all := []Role{Producer, Worker, Observer, Operator, Admin}
 	for role, want := range map[Role][]Role{
 		Producer: {Producer}, Worker: {Worker}, Observer: {Observer}, Operator: {Observer, Operator}, Admin: all,

@@ -17,7 +17,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
-func TestA9EachCredentialHasAnID(t *testing.T) {
+// Rules: A9
+func TestAudit_EachCredentialHasAnID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
 		tokens := []string{f.token("mailer", time.Time{}), f.token("mailer", time.Time{})}
@@ -30,7 +31,8 @@ func TestA9EachCredentialHasAnID(t *testing.T) {
 	})
 }
 
-func TestA9ReloadAuditsWhatChanged(t *testing.T) {
+// Rules: A9
+func TestAudit_ReloadAuditsWhatChanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // the date is 2000-01-01
 		f := newFiles(t)
 		old := f.token("mailer", time.Time{})

@@ -149,7 +149,8 @@ func (r *running) served() *x509.Certificate {
 	return config.Certificates[0].Leaf
 }
 
-func TestA1ListenerPolicy(t *testing.T) {
+// Rules: A1
+func TestAuthn_ListenerPolicy(t *testing.T) {
 	for config, allowed := range map[authn.Config]bool{
 		{}: false, {CertFile: "c"}: false, {AuthFile: "a"}: false, {BehindTLSProxy: true}: false,
 		{CertFile: "c", AuthFile: "a"}: true, {BehindTLSProxy: true, AuthFile: "a"}: true, {Insecure: true}: true,
@@ -188,7 +189,7 @@ func TestInvalidConfiguration(t *testing.T) {
 	}
 }
 
-func TestYAMLErrorsSayWhatToWrite(t *testing.T) {
+func TestAuthn_YAMLErrorsSayWhatToWrite(t *testing.T) {
 	for file, want := range map[string]string{
 		"issuer: {}": `line 1: unknown key "issuer"; check its indentation, or use one of issuers, principals`,
 		"issuers: {a: {console: {client_id: x}}}": "use one of url, client-id, client-secret-file, scopes",
@@ -207,7 +208,7 @@ func TestYAMLErrorsSayWhatToWrite(t *testing.T) {
 	}
 }
 
-func TestMissingCredentialNamesClientCAOption(t *testing.T) {
+func TestAuthn_MissingCredentialNamesClientCAOption(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	require.NoError(t, os.WriteFile(path, []byte("principals: {}"), 0o600))
 	a, err := authn.New(authn.Config{AuthFile: path}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
@@ -216,7 +217,8 @@ func TestMissingCredentialNamesClientCAOption(t *testing.T) {
 	require.ErrorContains(t, err, "--tls-client-ca")
 }
 
-func TestA3ReloadRevokesOnlyChangedTokens(t *testing.T) {
+// Rules: A3
+func TestAuthn_ReloadRevokesOnlyChangedTokens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, expires := newFiles(t), time.Now().Add(time.Minute)
 		old, ops := f.token("mailer", time.Time{}), f.token("ops", expires)
@@ -249,7 +251,8 @@ func TestA3ReloadRevokesOnlyChangedTokens(t *testing.T) {
 	})
 }
 
-func TestA3ClientCertificates(t *testing.T) {
+// Rules: A3
+func TestAuthn_ClientCertificates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, otherCA := newFiles(t), testcert.NewCA(t)
 		byURI := f.ca.Issue(t, "spiffe://example.com/mailer").Leaf
@@ -280,7 +283,8 @@ func TestA3ClientCertificates(t *testing.T) {
 	})
 }
 
-func TestA4UnusableFilesKeepThePreviousState(t *testing.T) {
+// Rules: A4
+func TestAuthn_UnusableFilesKeepThePreviousState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
 		token, client := f.token("ops", time.Time{}), f.ca.Issue(t, "mailer.example.com").Leaf

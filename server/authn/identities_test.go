@@ -15,7 +15,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
-func TestSC11IdentitiesFollowTheAuthFile(t *testing.T) {
+// Rules: SC11
+func TestIdentities_FollowTheAuthFile(t *testing.T) {
 	const file = `
 issuers:
   a: {url: 'https://a', audiences: [queuebox]}
@@ -75,7 +76,8 @@ principals:
 	}
 }
 
-func TestSC11LookupWithoutAnAuthFile(t *testing.T) {
+// Rules: SC11
+func TestIdentities_LookupWithoutAnAuthFile(t *testing.T) {
 	a, err := authn.New(authn.Config{}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)
 	require.Nil(t, a.Lookup([]auth.Identity{{Kind: "principal", Value: "app"}}))

@@ -103,7 +103,8 @@ principals:
   ops: {grants: ['admin:*'], groups: {a: [sre]}}
 `
 
-func TestA2IdentitiesBelongToTheirIssuer(t *testing.T) {
+// Rules: A2
+func TestIssuers_IdentitiesBelongToTheirIssuer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, a, b := newFiles(t), newIssuer(t, "a"), newIssuer(t, "b")
 		f.OIDCTransport = hosts{"a": a, "b": b}
@@ -126,7 +127,8 @@ func TestA2IdentitiesBelongToTheirIssuer(t *testing.T) {
 	})
 }
 
-func TestA4UnreachableIssuerDoesNotDelayAnother(t *testing.T) {
+// Rules: A4
+func TestIssuers_UnreachableIssuerDoesNotDelayAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, a, b := newFiles(t), newIssuer(t, "a"), newIssuer(t, "b")
 		f.OIDCTransport = hosts{"b": b}
@@ -145,7 +147,8 @@ func TestA4UnreachableIssuerDoesNotDelayAnother(t *testing.T) {
 	})
 }
 
-func TestA3ReloadAddsChangesAndRemovesIssuers(t *testing.T) {
+// Rules: A3
+func TestIssuers_ReloadAddsChangesAndRemovesIssuers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, a, b := newFiles(t), newIssuer(t, "a"), newIssuer(t, "b")
 		f.OIDCTransport = hosts{"a": a, "b": b}
@@ -177,7 +180,8 @@ func TestA3ReloadAddsChangesAndRemovesIssuers(t *testing.T) {
 	})
 }
 
-func TestA2JWTMustBeAnUnambiguousBearerToken(t *testing.T) {
+// Rules: A2
+func TestIssuers_JWTMustBeAnUnambiguousBearerToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
 		i := f.addIssuer()
@@ -215,7 +219,8 @@ func TestA2JWTMustBeAnUnambiguousBearerToken(t *testing.T) {
 	})
 }
 
-func TestA4KeyReplacedUnderItsIDIsFetched(t *testing.T) {
+// Rules: A4
+func TestIssuers_KeyReplacedUnderItsIDIsFetched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
 		i := f.addIssuer()
@@ -235,7 +240,8 @@ func TestA4KeyReplacedUnderItsIDIsFetched(t *testing.T) {
 	})
 }
 
-func TestA2OnlyStrongSigningKeysAreUsed(t *testing.T) {
+// Rules: A2
+func TestIssuers_OnlyStrongSigningKeysAreUsed(t *testing.T) {
 	weak, err := rsa.GenerateKey(rand.Reader, 1024)
 	require.NoError(t, err)
 	strong, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -256,7 +262,8 @@ func TestA2OnlyStrongSigningKeysAreUsed(t *testing.T) {
 	})
 }
 
-func TestA3KeyFileIsReloaded(t *testing.T) {
+// Rules: A3
+func TestIssuers_KeyFileIsReloaded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, i, next := newFiles(t), newIssuer(t, "a"), newKey(t, "next")
 		i.url, f.OIDCTransport = "kubernetes/serviceaccount", hosts{}
@@ -281,7 +288,8 @@ func TestA3KeyFileIsReloaded(t *testing.T) {
 	})
 }
 
-func TestA2NestedAndEmailClaims(t *testing.T) {
+// Rules: A2
+func TestIssuers_NestedAndEmailClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, i := newFiles(t), newIssuer(t, "a")
 		f.OIDCTransport = i
@@ -305,7 +313,8 @@ func TestA2NestedAndEmailClaims(t *testing.T) {
 	})
 }
 
-func TestA4DiscoveryTokenStaysWithItsHost(t *testing.T) {
+// Rules: A4
+func TestIssuers_DiscoveryTokenStaysWithItsHost(t *testing.T) {
 	for _, keysAt := range []string{"home", "foreign", "redirect"} {
 		t.Run(keysAt, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -345,7 +354,7 @@ func TestA4DiscoveryTokenStaysWithItsHost(t *testing.T) {
 	}
 }
 
-func TestClusterIssuerIsFoundFromThePodsCredentials(t *testing.T) {
+func TestIssuers_ClusterIssuerIsFoundFromThePodsCredentials(t *testing.T) {
 	f, i := newFiles(t), newIssuer(t, "kubernetes.default.svc.cluster.local")
 	own := i.sign(claims{"sub": "server"})
 	api := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -369,7 +378,8 @@ func TestClusterIssuerIsFoundFromThePodsCredentials(t *testing.T) {
 	f.run().rejects(authn.Unavailable, i.sign(nil))
 }
 
-func TestA4InvalidIssuers(t *testing.T) {
+// Rules: A4
+func TestIssuers_InvalidIssuers(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	f := newFiles(t)
 	for text, want := range map[string]string{
@@ -400,7 +410,8 @@ func TestA4InvalidIssuers(t *testing.T) {
 	}
 }
 
-func TestA19ReferenceExpiresWithItsToken(t *testing.T) {
+// Rules: A19
+func TestIssuers_ReferenceExpiresWithItsToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, i := newFiles(t), newIssuer(t, "a")
 		f.OIDCTransport = hosts{"a": i}
@@ -426,7 +437,8 @@ func TestA19ReferenceExpiresWithItsToken(t *testing.T) {
 	})
 }
 
-func TestA4ReloadSucceedsOnceAnIssuersFileAppears(t *testing.T) {
+// Rules: A4
+func TestIssuers_ReloadSucceedsOnceAnIssuersFileAppears(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, i := newFiles(t), newIssuer(t, "a")
 		r := f.run()

@@ -87,7 +87,8 @@ func (i *issuer) signWith(key *jose.JSONWebKey, changes claims) string {
 	return token
 }
 
-func TestA3JWTSubjectsAndGroups(t *testing.T) {
+// Rules: A3
+func TestOIDC_JWTSubjectsAndGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
 		i := f.addIssuer()
@@ -113,7 +114,8 @@ func TestA3JWTSubjectsAndGroups(t *testing.T) {
 	})
 }
 
-func TestA4IssuerOutageAndKeyRotation(t *testing.T) {
+// Rules: A4
+func TestOIDC_IssuerOutageAndKeyRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
 		i, static := f.addIssuer(), f.token("ops", time.Time{})
@@ -149,7 +151,7 @@ func TestA4IssuerOutageAndKeyRotation(t *testing.T) {
 	})
 }
 
-func TestIssuerKeysRequireHTTPS(t *testing.T) {
+func TestOIDC_IssuerKeysRequireHTTPS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
 		i := f.addIssuer()

@@ -17,7 +17,7 @@ import (
 	"github.com/queuebox/queuebox/server/authn"
 )
 
-func TestConcurrentTokenCreationLosesNothing(t *testing.T) {
+func TestTokens_ConcurrentTokenCreationLosesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	created := make([]string, 16)
 	var group errgroup.Group
@@ -41,7 +41,7 @@ func TestConcurrentTokenCreationLosesNothing(t *testing.T) {
 	require.Equal(t, os.FileMode(0o600), info.Mode())
 }
 
-func TestEditsPreserveTheFile(t *testing.T) {
+func TestTokens_EditsPreserveTheFile(t *testing.T) {
 	f := newFiles(t)
 	original := "# Production\n" + principals + "    # Rotate monthly.\n    tokens: [] # on call\n"
 	f.write(f.AuthFile, original)
@@ -66,7 +66,7 @@ func TestEditsPreserveTheFile(t *testing.T) {
 	require.EqualValues(t, owner, info.Sys().(*syscall.Stat_t).Uid)
 }
 
-func TestFailedEditsChangeNothing(t *testing.T) {
+func TestTokens_FailedEditsChangeNothing(t *testing.T) {
 	f := newFiles(t)
 	text := principals + "  a: &shared {grants: []}\n  b: *shared\n"
 	f.write(f.AuthFile, text)

@@ -63,7 +63,8 @@ type wildcardListener struct{ net.Listener }
 
 func (wildcardListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4zero} }
 
-func TestA1EmbeddedServerRefusesAnUnprotectedListener(t *testing.T) {
+// Rules: A1
+func TestWire_EmbeddedServerRefusesAnUnprotectedListener(t *testing.T) {
 	s, err := server.New((&files{t: t}).serverConfig())
 	require.NoError(t, err)
 	lis, err := net.Listen("tcp", servertest.AnyPort)
@@ -74,7 +75,8 @@ func TestA1EmbeddedServerRefusesAnUnprotectedListener(t *testing.T) {
 	require.ErrorContains(t, s.ServeListeners(ctx, server.Listeners{HTTP: wildcardListener{lis}}), "not a loopback address")
 }
 
-func TestA2BadCredentialsChangeNothing(t *testing.T) {
+// Rules: A2
+func TestWire_BadCredentialsChangeNothing(t *testing.T) {
 	f := newFiles(t)
 	i := f.addIssuer()
 	web := httptest.NewUnstartedServer(i)
@@ -140,7 +142,8 @@ func TestA2BadCredentialsChangeNothing(t *testing.T) {
 	require.EqualValues(t, 1, handles[0].Message().Attempt)
 }
 
-func TestA2OnlyHealthIsExempt(t *testing.T) {
+// Rules: A2
+func TestWire_OnlyHealthIsExempt(t *testing.T) {
 	f := newFiles(t)
 	i := f.addIssuer()
 	i.down.Store(true)
@@ -166,7 +169,9 @@ func TestA2OnlyHealthIsExempt(t *testing.T) {
 }
 
 // Each case revokes a credential while a worker holds a claim, and gives the worker a new one.
-func TestA3WorkerSurvivesRevocation(t *testing.T) {
+//
+// Rules: A3
+func TestWire_WorkerSurvivesRevocation(t *testing.T) {
 	need.Slow(t, "waits for file reloads")
 	for name, setup := range map[string]func(*files) (credential queuebox.Option, revoke, renew func()){
 		"token": func(f *files) (queuebox.Option, func(), func()) {

@@ -59,7 +59,8 @@ func invalidConfigs() map[string]string {
 	}
 }
 
-func TestRL1ErrorsNameTheirPath(t *testing.T) {
+// Rules: RL1
+func TestConfig_ErrorsNameTheirPath(t *testing.T) {
 	for config, want := range invalidConfigs() {
 		_, err := new(memPeer).parse(config)
 		require.Error(t, err, config)
@@ -86,12 +87,14 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-func TestRL6FormattingHidesASecret(t *testing.T) {
+// Rules: RL6
+func TestConfig_FormattingHidesASecret(t *testing.T) {
 	s := Secret{func() string { return testSecret }}
 	require.NotContains(t, fmt.Sprintf("%v %+v %#v", s, s, s), testSecret)
 }
 
-func TestRL1Reload(t *testing.T) {
+// Rules: RL1
+func TestConfig_Reload(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, transform: b"old"}}`, func(t *testing.T, r *testReplica) {
 		err := r.Reload(t.Context(), r.mustParse(`destinations: {new: {mem: {}, queue-settings: {lease: 1ms}}}`))
 		require.ErrorContains(t, err, `destinations.new.queue-settings: cannot prepare queue "new"`)
@@ -106,7 +109,7 @@ func TestRL1Reload(t *testing.T) {
 	})
 }
 
-func TestQueueSettingsLimitGroups(t *testing.T) {
+func TestConfig_QueueSettingsLimitGroups(t *testing.T) {
 	const config = `destinations: {out: {mem: {}, queue-settings: {max-in-flight-per-group: 2, max-claims-per-second-per-group: 0.5}}}`
 	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		require.Equal(t, storage.GroupLimit{MaxInFlight: 2, MaxClaimsPerSecond: 0.5}, r.settings("out").PerGroup)

@@ -31,7 +31,8 @@ func (r *testReplica) findingOf(queue string, cause api.QueueCause) diagnosis.Qu
 	return diagnosis.QueueFinding{}
 }
 
-func TestM10DisconnectedSource(t *testing.T) {
+// Rules: M10
+func TestConnection_DisconnectedSource(t *testing.T) {
 	const up, refused, flapping = 0, 1, 2
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		var peer atomic.Int32
@@ -75,7 +76,8 @@ func TestM10DisconnectedSource(t *testing.T) {
 	})
 }
 
-func TestM10SkippedDataIsReportedForAnHour(t *testing.T) {
+// Rules: M10
+func TestConnection_SkippedDataIsReportedForAnHour(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		r.Relay.config.Load().sources[0].Skipped(t.Context(), "3 events expired")
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {mem: {address: other}}}`)))
@@ -86,7 +88,8 @@ func TestM10SkippedDataIsReportedForAnHour(t *testing.T) {
 	})
 }
 
-func TestM10DisabledStage(t *testing.T) {
+// Rules: M10
+func TestConnection_DisabledStage(t *testing.T) {
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		_, err := r.admin.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "in", Settings: api.Settings{CompletedRetention: new(time.Hour)}})
 		require.NoError(t, err)
@@ -98,7 +101,8 @@ func TestM10DisabledStage(t *testing.T) {
 	})
 }
 
-func TestM10TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
+// Rules: M10
+func TestConnection_TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
 	need.Slow(t, "simulates at least an hour")
 	const config = `schedules:
   s: {every: 40m, catch-up: 1m, queue-settings: {completed-retention: 31m}}
@@ -127,7 +131,9 @@ func TestM10TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
 }
 
 // The last tick that such a schedule drops is still within catch-up, so an earlier one is reported.
-func TestM10OutageOfAFrequentSkippingScheduleIsReported(t *testing.T) {
+//
+// Rules: M10
+func TestConnection_OutageOfAFrequentSkippingScheduleIsReported(t *testing.T) {
 	need.Slow(t, "simulates at least an hour")
 	const config = `schedules: {s: {every: 5m, overlap: skip}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
@@ -153,7 +159,8 @@ func TestM10OutageOfAFrequentSkippingScheduleIsReported(t *testing.T) {
 	})
 }
 
-func TestM10FailedRecordOfATickCausesNoFalseMiss(t *testing.T) {
+// Rules: M10
+func TestConnection_FailedRecordOfATickCausesNoFalseMiss(t *testing.T) {
 	const config = `schedules: {s: {every: 40m, catch-up: 1m}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		advance(39 * time.Minute)
@@ -176,7 +183,8 @@ func TestM10FailedRecordOfATickCausesNoFalseMiss(t *testing.T) {
 	})
 }
 
-func TestM10UnrecordedTickWhoseMessageRemainsIsNotReported(t *testing.T) {
+// Rules: M10
+func TestConnection_UnrecordedTickWhoseMessageRemainsIsNotReported(t *testing.T) {
 	const config = `schedules: {s: {every: 5m, overlap: skip}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		advance(time.Minute)
@@ -197,7 +205,8 @@ func TestM10UnrecordedTickWhoseMessageRemainsIsNotReported(t *testing.T) {
 	})
 }
 
-func TestM10TickWhileNoReplicaRan(t *testing.T) {
+// Rules: M10
+func TestConnection_TickWhileNoReplicaRan(t *testing.T) {
 	const config = `schedules: {s: {every: 10m, catch-up: 1m}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		runFor := func(config string, d time.Duration) string {

@@ -26,7 +26,8 @@ import (
 // slowOut has a timeout that is longer than any test, and leases of 30 seconds.
 const slowOut = `destinations: {out: {mem: {}, timeout: 1h, concurrency: 2}}`
 
-func TestOB1K1CompletesAfterASendThatOutlastsTheLease(t *testing.T) {
+// Rules: OB1, K1
+func TestDestination_CompletesAfterASendThatOutlastsTheLease(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		acknowledge := make(chan error, 1)
 		r.onSend(func(ctx context.Context, _ *Delivery) error {
@@ -49,7 +50,8 @@ func TestOB1K1CompletesAfterASendThatOutlastsTheLease(t *testing.T) {
 	})
 }
 
-func TestK2KeepsTheClaimUntilItsLeaseEnds(t *testing.T) {
+// Rules: K2
+func TestDestination_KeepsTheClaimUntilItsLeaseEnds(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(hang)
 		r.add("out", withPayloads("a")...)
@@ -73,7 +75,8 @@ func TestK2KeepsTheClaimUntilItsLeaseEnds(t *testing.T) {
 	})
 }
 
-func TestK3RevocationInterruptsTheSend(t *testing.T) {
+// Rules: K3
+func TestDestination_RevocationInterruptsTheSend(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, timeout: 1h, queue-settings: {max-attempts: 1}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, _ *Delivery) error {
 			<-ctx.Done()
@@ -88,7 +91,8 @@ func TestK3RevocationInterruptsTheSend(t *testing.T) {
 	})
 }
 
-func TestK8WaitsForThePreviousSendOfAMessage(t *testing.T) {
+// Rules: K8
+func TestDestination_WaitsForThePreviousSendOfAMessage(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		finish := make(chan error)
 		r.onSend(func(context.Context, *Delivery) error { return <-finish })
@@ -107,7 +111,7 @@ func TestK8WaitsForThePreviousSendOfAMessage(t *testing.T) {
 	})
 }
 
-func TestCancellationInterruptsTheSend(t *testing.T) {
+func TestDestination_CancellationInterruptsTheSend(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(hang)
 		r.add("out", withPayloads("a")...)
@@ -119,7 +123,8 @@ func TestCancellationInterruptsTheSend(t *testing.T) {
 	})
 }
 
-func TestRL5K7StopFinishesOrReleasesTheClaims(t *testing.T) {
+// Rules: RL5, K7
+func TestDestination_StopFinishesOrReleasesTheClaims(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, d *Delivery) error {
 			if string(d.Body) == "hangs" {
@@ -142,7 +147,8 @@ func TestRL5K7StopFinishesOrReleasesTheClaims(t *testing.T) {
 	})
 }
 
-func TestRL5StopReturnsWithoutADatabase(t *testing.T) {
+// Rules: RL5
+func TestDestination_StopReturnsWithoutADatabase(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(hang)
 		r.add("out", withPayloads("a")...)
@@ -153,7 +159,8 @@ func TestRL5StopReturnsWithoutADatabase(t *testing.T) {
 	})
 }
 
-func TestOB2OB3Headers(t *testing.T) {
+// Rules: OB2, OB3
+func TestDestination_Headers(t *testing.T) {
 	const config = `destinations: {out: {mem: {}, headers: {X-Tenant: ours}, send-attributes: [color, absent], format: cloudevents, queue-settings: {max-attempts: 2}}}`
 	ids := map[string]bool{}
 	for range 2 { // two new databases with the same clock
@@ -190,7 +197,8 @@ func TestOB2OB3Headers(t *testing.T) {
 	require.Len(t, ids, 2)
 }
 
-func TestRL2OB3UnsendableMessagesAreDeadLettered(t *testing.T) {
+// Rules: RL2, OB3
+func TestDestination_UnsendableMessagesAreDeadLettered(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, grace-period: 0s, send-attributes: [a], transform: '{"n": body.n}'}}`, func(t *testing.T, r *testReplica) {
 		valid := []byte(`{"n": 1, "other": 2}`)
 		r.add("out",
@@ -210,7 +218,8 @@ func TestRL2OB3UnsendableMessagesAreDeadLettered(t *testing.T) {
 	})
 }
 
-func TestOB4RetriesKeepTheOrderOfAKey(t *testing.T) {
+// Rules: OB4
+func TestDestination_RetriesKeepTheOrderOfAKey(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, timeout: 5s}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, d *Delivery) error {
 			if d.Headers["X-Attempt"] == "1" {
@@ -228,7 +237,8 @@ func TestOB4RetriesKeepTheOrderOfAKey(t *testing.T) {
 	})
 }
 
-func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
+// Rules: OB5, RL6
+func TestDestination_FailuresSelectTheAction(t *testing.T) {
 	refused := errors.New("refused token " + testSecret + "\x00\xff")
 	for name, tt := range map[string]struct {
 		failure SendError
@@ -283,7 +293,8 @@ func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
 	}
 }
 
-func TestM6ExplainQueueReportsAnOutage(t *testing.T) {
+// Rules: M6
+func TestDestination_ExplainQueueReportsAnOutage(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}}, other: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		explain := func(queue string) []diagnosis.QueueFinding {
 			x, err := r.diagnoser.ExplainQueue(t.Context(), access.Caller{}, queue)
@@ -308,7 +319,7 @@ func TestM6ExplainQueueReportsAnOutage(t *testing.T) {
 	})
 }
 
-func TestPanicInASenderRetriesTheMessage(t *testing.T) {
+func TestDestination_PanicInASenderRetriesTheMessage(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(func(context.Context, *Delivery) error { panic("bug") })
 		r.add("out", withPayloads("a")...)
@@ -319,7 +330,7 @@ func TestPanicInASenderRetriesTheMessage(t *testing.T) {
 	})
 }
 
-func TestUnrelatedWarningsDoNotShareARateLimit(t *testing.T) {
+func TestDestination_UnrelatedWarningsDoNotShareARateLimit(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		fail := make(chan struct{})
 		r.onSend(func(context.Context, *Delivery) error {
@@ -336,7 +347,7 @@ func TestUnrelatedWarningsDoNotShareARateLimit(t *testing.T) {
 	})
 }
 
-func TestIdleStagesDoNotUseUpTheWaiters(t *testing.T) {
+func TestDestination_IdleStagesDoNotUseUpTheWaiters(t *testing.T) {
 	require.NoError(t, errFakeNow)
 	synctest.Test(t, func(t *testing.T) {
 		store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db"), ClockExpr: "fake_now()"})

@@ -41,7 +41,8 @@ routers: {in: {routes: [{to: [out], ` + route + `}]}}
 destinations: {out: {mem: {}, ` + destination + `}}`
 }
 
-func TestRL9EncodingStaysWithThePayloadUntilATransform(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_EncodingStaysWithThePayloadUntilATransform(t *testing.T) {
 	const transform = `transform: body.a, on-error: original`
 	readable, unreadable := gzipped(`{"a": 1.0}`), gzipped(`{}`)
 	for _, config := range []string{pipeline(transform, "", ""), pipeline("", transform, ""), pipeline("", "", transform)} {
@@ -55,7 +56,8 @@ func TestRL9EncodingStaysWithThePayloadUntilATransform(t *testing.T) {
 	}
 }
 
-func TestRL9KeysAndTombstonesPassEveryStage(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_KeysAndTombstonesPassEveryStage(t *testing.T) {
 	const transform = `transform: body.a`
 	withRelay(t, pipeline(transform+`, filter: body == null`, transform, transform), func(t *testing.T, r *testReplica) {
 		for _, e := range []Event{{}, {EmptyKey: true}, {Key: "k"}, {Key: "\x00\xff"}, {Key: "a\nb"}, {Key: strings.Repeat("k", 5000)}} {
@@ -75,7 +77,8 @@ func TestRL9KeysAndTombstonesPassEveryStage(t *testing.T) {
 	}
 }
 
-func TestRL9AProducerSetsTheEnvelopeWithAttributes(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_AProducerSetsTheEnvelopeWithAttributes(t *testing.T) {
 	withRelay(t, pipeline("", "", ""), func(t *testing.T, r *testReplica) {
 		r.add("out",
 			storage.NewMessage{Attributes: map[string]string{"kafka-tombstone": "true", "kafka-key-base64": "/w=="}},
@@ -95,7 +98,8 @@ func TestRL9AProducerSetsTheEnvelopeWithAttributes(t *testing.T) {
 	})
 }
 
-func TestRL9BinaryAndRepeatedHeadersAreKept(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_BinaryAndRepeatedHeadersAreKept(t *testing.T) {
 	withRelay(t, pipeline("keep-headers: [latin, binary, list]", "", "send-attributes: [latin, binary, list]"), func(t *testing.T, r *testReplica) {
 		headers := map[string]string{"latin": "\xe9", "binary": "\x00\x01"}
 		for _, value := range []string{"a", "b"} {
@@ -121,7 +125,8 @@ func eventHeaders(d *Delivery) map[string]string {
 	return headers
 }
 
-func TestRL10BothModesAreTheSameEvent(t *testing.T) {
+// Rules: RL10
+func TestEnvelope_BothModesAreTheSameEvent(t *testing.T) {
 	modes := []Event{
 		{Body: []byte(`{"total":10.00}`), ContentType: "application/json", Headers: binaryEventHeaders()},
 		{Body: []byte(structuredEvent), ContentType: "Application/CloudEvents+JSON; charset=utf-8"},
@@ -141,7 +146,8 @@ func TestRL10BothModesAreTheSameEvent(t *testing.T) {
 	}
 }
 
-func TestRL10ATransformKeepsTheEventsIdentity(t *testing.T) {
+// Rules: RL10
+func TestEnvelope_ATransformKeepsTheEventsIdentity(t *testing.T) {
 	for transform, want := range map[string]Event{
 		"body":      {Body: []byte(structuredEvent), ContentType: StructuredType, Headers: map[string]string{}},
 		"body.data": {Body: []byte(`{"total":10.00}`), ContentType: "application/json", Headers: binaryEventHeaders()},
@@ -153,7 +159,8 @@ func TestRL10ATransformKeepsTheEventsIdentity(t *testing.T) {
 	}
 }
 
-func TestRL10ABatchIsSplitIntoItsEvents(t *testing.T) {
+// Rules: RL10
+func TestEnvelope_ABatchIsSplitIntoItsEvents(t *testing.T) {
 	second := strings.Replace(structuredEvent, `"7"`, `"8"`, 1)
 	batch := Event{
 		Body: gzipped("[" + structuredEvent + ", " + second + "]"), ContentType: batchType,
@@ -173,7 +180,8 @@ func TestRL10ABatchIsSplitIntoItsEvents(t *testing.T) {
 	})
 }
 
-func TestRL9StoreHoldsFewDecompressedEventsAtATime(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_StoreHoldsFewDecompressedEventsAtATime(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}, transform: body.a, on-error: original}}`, func(t *testing.T, r *testReplica) {
 		large := Event{Body: gzipped(`{"a": "` + strings.Repeat("x", maxBatchBytes) + `"}`), Headers: map[string]string{"content-encoding": "gzip"}}
 		r.store.Inject(faults.Enqueue, faults.Fault{Hang: true})
@@ -186,7 +194,8 @@ func TestRL9StoreHoldsFewDecompressedEventsAtATime(t *testing.T) {
 	})
 }
 
-func TestRL9WebhooksDecompressFewCloudEventsAtATime(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_WebhooksDecompressFewCloudEventsAtATime(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {webhook: true}, transform: body.absent, on-error: original}}`, func(t *testing.T, r *testReplica) {
 		r.store.Inject(faults.Enqueue, faults.Fault{Hang: true})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -206,7 +215,8 @@ func TestRL9WebhooksDecompressFewCloudEventsAtATime(t *testing.T) {
 	})
 }
 
-func TestRL9RepeatedValuesAreSeparatedOnlyByLengthsThatFit(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_RepeatedValuesAreSeparatedOnlyByLengthsThatFit(t *testing.T) {
 	require.Equal(t, []string{"a, b", "", "c"}, splitValues("a, b, , c", "4,0,1"))
 	for _, lengths := range []string{"", "4", "4,0", "3,1,1", "4,0,1,0", "-1", "99", "x"} {
 		require.Nil(t, splitValues("a, b, , c", lengths), lengths)

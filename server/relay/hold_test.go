@@ -74,7 +74,8 @@ func (r *testReplica) findings(cause api.QueueCause) []diagnosis.QueueFinding {
 	return slices.DeleteFunc(x.Findings, func(f diagnosis.QueueFinding) bool { return f.Cause != cause })
 }
 
-func TestOB6SlowHealthyReceiverGetsTheFullConcurrencyInOrder(t *testing.T) {
+// Rules: OB6
+func TestHold_SlowHealthyReceiverGetsTheFullConcurrencyInOrder(t *testing.T) {
 	for name, tt := range map[string]struct {
 		config string
 		ms     []storage.NewMessage
@@ -102,7 +103,8 @@ func TestOB6SlowHealthyReceiverGetsTheFullConcurrencyInOrder(t *testing.T) {
 	}
 }
 
-func TestOB6FailingGroupsDoNotDelayTheOthers(t *testing.T) {
+// Rules: OB6
+func TestHold_FailingGroupsDoNotDelayTheOthers(t *testing.T) {
 	for name, fail := range map[string]func(context.Context, *Delivery) error{
 		"504": gatewayTimeout, "hang": hang, "throttle": throttle(time.Hour),
 	} {
@@ -122,7 +124,8 @@ func TestOB6FailingGroupsDoNotDelayTheOthers(t *testing.T) {
 	}
 }
 
-func TestOB6HealthyMessagesPassFailingOnesAtOneAddress(t *testing.T) {
+// Rules: OB6
+func TestHold_HealthyMessagesPassFailingOnesAtOneAddress(t *testing.T) {
 	withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(gatewayTimeout))
 		r.add("out", slices.Concat(forTenant("bad", 60), forTenant("good", 5), forTenant("bad", 60))...)
@@ -132,7 +135,8 @@ func TestOB6HealthyMessagesPassFailingOnesAtOneAddress(t *testing.T) {
 	})
 }
 
-func TestOB6HeldGroupTakesNoSlotsAndIsRarelyRead(t *testing.T) {
+// Rules: OB6
+func TestHold_HeldGroupTakesNoSlotsAndIsRarelyRead(t *testing.T) {
 	withRelay(t, strings.Replace(limitedOut, "32", "4", 1), func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(25 * time.Second)))
 		r.add("out", forGroup("bad", 200)...)
@@ -154,7 +158,8 @@ func TestOB6HeldGroupTakesNoSlotsAndIsRarelyRead(t *testing.T) {
 	})
 }
 
-func TestOB6HeldGroupWithoutALimitLetsOthersPass(t *testing.T) {
+// Rules: OB6
+func TestHold_HeldGroupWithoutALimitLetsOthersPass(t *testing.T) {
 	withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(10 * time.Second)))
 		r.add("out", slices.Concat(forGroup("bad", 100), forGroup("good", 1))...)
@@ -167,7 +172,8 @@ func TestOB6HeldGroupWithoutALimitLetsOthersPass(t *testing.T) {
 	})
 }
 
-func TestOB6FailureToConnectHoldsTheDestination(t *testing.T) {
+// Rules: OB6
+func TestHold_FailureToConnectHoldsTheDestination(t *testing.T) {
 	withRelay(t, perTenantOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(refuseConnection))
 		r.add("out", forTenant("bad", 200)...)
@@ -183,7 +189,8 @@ func TestOB6FailureToConnectHoldsTheDestination(t *testing.T) {
 	})
 }
 
-func TestOB6OutageOfAnHourLosesNothingAndKeepsTheOrder(t *testing.T) {
+// Rules: OB6
+func TestHold_OutageOfAnHourLosesNothingAndKeepsTheOrder(t *testing.T) {
 	need.Slow(t, "simulates at least an hour")
 	for name, fail := range map[string]func(context.Context, *Delivery) error{
 		"refused":          refuseConnection,
@@ -211,7 +218,8 @@ func TestOB6OutageOfAnHourLosesNothingAndKeepsTheOrder(t *testing.T) {
 	}
 }
 
-func TestOB5QueueThatAnEnqueueCreatedGetsTheDestinationsAttempts(t *testing.T) {
+// Rules: OB5
+func TestHold_QueueThatAnEnqueueCreatedGetsTheDestinationsAttempts(t *testing.T) {
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		r.add("out", withPayloads("a")...)
 		_, err := r.admin.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "chosen", Settings: api.Settings{MaxAttempts: new(int32(3))}})
@@ -229,7 +237,8 @@ func TestOB5QueueThatAnEnqueueCreatedGetsTheDestinationsAttempts(t *testing.T) {
 	})
 }
 
-func TestOB5ThrottlingNeitherShortensALifeNorLastsForever(t *testing.T) {
+// Rules: OB5
+func TestHold_ThrottlingNeitherShortensALifeNorLastsForever(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {max-attempts: 2}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(throttle(time.Second))
 		r.add("out", withPayloads("a")...)
@@ -269,7 +278,8 @@ func TestRetryAfter_HoldsOtherMessagesBriefly(t *testing.T) {
 	}
 }
 
-func TestOB6HeldMessageIsNotLeasedOnItsLastAttempt(t *testing.T) {
+// Rules: OB6
+func TestHold_HeldMessageIsNotLeasedOnItsLastAttempt(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {max-in-flight-per-group: 4, max-attempts: 1}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(time.Minute)))
 		r.add("out", forGroup("bad", 20)...)
@@ -281,7 +291,8 @@ func TestOB6HeldMessageIsNotLeasedOnItsLastAttempt(t *testing.T) {
 	})
 }
 
-func TestOB6StopReleasesHeldMessagesWithoutAnAttempt(t *testing.T) {
+// Rules: OB6
+func TestHold_StopReleasesHeldMessagesWithoutAnAttempt(t *testing.T) {
 	withRelay(t, limitedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(time.Minute)))
 		r.add("out", forGroup("bad", 20)...)
@@ -294,7 +305,8 @@ func TestOB6StopReleasesHeldMessagesWithoutAnAttempt(t *testing.T) {
 	})
 }
 
-func TestOB5DestinationNeverLowersTheServersAttempts(t *testing.T) {
+// Rules: OB5
+func TestHold_DestinationNeverLowersTheServersAttempts(t *testing.T) {
 	for _, limit := range []int32{0, 500} {
 		withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 			r.QueueDefaults.MaxAttempts = limit
@@ -308,7 +320,8 @@ func TestOB5DestinationNeverLowersTheServersAttempts(t *testing.T) {
 	}
 }
 
-func TestOB13OnlyAHoldOfTheDestinationExplainsABacklog(t *testing.T) {
+// Rules: OB13
+func TestHold_OnlyAHoldOfTheDestinationExplainsABacklog(t *testing.T) {
 	for name, tt := range map[string]struct {
 		throttled []storage.NewMessage
 		busy      int
@@ -340,7 +353,8 @@ func TestOB13OnlyAHoldOfTheDestinationExplainsABacklog(t *testing.T) {
 	}
 }
 
-func TestOB14UnroutableMessages(t *testing.T) {
+// Rules: OB14
+func TestHold_UnroutableMessages(t *testing.T) {
 	const template = `mem: {address: "{{ topic }}"}`
 	for name, tt := range map[string]struct {
 		options   string
@@ -385,7 +399,8 @@ func (r *testReplica) destinationFault() string {
 	return ""
 }
 
-func TestOB13LastingFailuresAreReported(t *testing.T) {
+// Rules: OB13
+func TestHold_LastingFailuresAreReported(t *testing.T) {
 	unauthorized := failWith(&SendError{Err: errors.New("HTTP 401")})
 	for name, tt := range map[string]struct {
 		config string
@@ -418,7 +433,8 @@ func TestOB13LastingFailuresAreReported(t *testing.T) {
 	}
 }
 
-func TestOB13FaultEndsWithItsMessages(t *testing.T) {
+// Rules: OB13
+func TestHold_FaultEndsWithItsMessages(t *testing.T) {
 	withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failWith(&SendError{Err: errors.New("HTTP 401")}))
 		r.add("out", withPayloads("a")...)

@@ -25,7 +25,8 @@ func manyDestinations(n int) string {
 	return config.String()
 }
 
-func TestW4IdleDestinationsShareOnePoll(t *testing.T) {
+// Rules: W4
+func TestIdle_DestinationsShareOnePoll(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, other *testReplica) {
 		var calls atomic.Int64
 		startReplica(t, intercept.Wrap(other.store.Store, func(_ context.Context, _ storeop.Op, call func() error) error {
@@ -42,7 +43,8 @@ func TestW4IdleDestinationsShareOnePoll(t *testing.T) {
 	})
 }
 
-func TestW1W3IdleQueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
+// Rules: W1, W3
+func TestIdle_QueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
 	for name, tt := range map[string]struct {
 		fault faults.Fault
 		delay time.Duration
@@ -69,7 +71,8 @@ func TestW1W3IdleQueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
 	}
 }
 
-func TestW3IdleQueueFindsADelayThatEndsBeforeItsOwn(t *testing.T) {
+// Rules: W3
+func TestIdle_QueueFindsADelayThatEndsBeforeItsOwn(t *testing.T) {
 	withRelay(t, manyDestinations(10), func(t *testing.T, r *testReplica) {
 		other := startReplica(t, r.store.Store, ``)
 		advance(time.Minute + 2*time.Second)

@@ -57,7 +57,8 @@ func writeCertificate(t *testing.T, certFile, keyFile string) {
 	require.NoError(t, os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), 0o600))
 }
 
-func TestRL7ReloadRestartsOnlyWhatChanged(t *testing.T) {
+// Rules: RL7
+func TestLifecycle_ReloadRestartsOnlyWhatChanged(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
 	require.NoError(t, os.WriteFile(file("token"), []byte("first"), 0o600))
@@ -101,7 +102,8 @@ destinations:
 	})
 }
 
-func TestRL7UnchangedStagesKeepTheirState(t *testing.T) {
+// Rules: RL7
+func TestLifecycle_UnchangedStagesKeepTheirState(t *testing.T) {
 	const config = "sources: {in: {mem: {}}}\ndestinations: {slow: {mem: {}}, down: {mem: {}}}\n"
 	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		var connections atomic.Int32
@@ -127,7 +129,8 @@ func TestRL7UnchangedStagesKeepTheirState(t *testing.T) {
 	})
 }
 
-func TestRL7ChangedStageFinishesItsSendsWithinTheConcurrencyLimit(t *testing.T) {
+// Rules: RL7
+func TestLifecycle_ChangedStageFinishesItsSendsWithinTheConcurrencyLimit(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, timeout: 5m}}`, func(t *testing.T, r *testReplica) {
 		finish := r.blockSlow()
 		r.add("out", withPayloads("slow", "slow")...)
@@ -151,7 +154,8 @@ func TestRL7ChangedStageFinishesItsSendsWithinTheConcurrencyLimit(t *testing.T) 
 	})
 }
 
-func TestRL7StopInterruptsAReplacedStage(t *testing.T) {
+// Rules: RL7
+func TestLifecycle_StopInterruptsAReplacedStage(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, timeout: 5m}}`, func(t *testing.T, r *testReplica) {
 		r.blockSlow()
 		r.add("out", withPayloads("slow")...)
@@ -162,7 +166,8 @@ func TestRL7StopInterruptsAReplacedStage(t *testing.T) {
 	})
 }
 
-func TestRL7ChangedSourceConnectsAfterItHasDisconnected(t *testing.T) {
+// Rules: RL7
+func TestLifecycle_ChangedSourceConnectsAfterItHasDisconnected(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		var connections atomic.Int32
 		disconnect := make(chan struct{})

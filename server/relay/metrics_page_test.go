@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestMetricsPageListsTheRelayMetrics(t *testing.T) {
+func TestMetricsPage_ListsTheRelayMetrics(t *testing.T) {
 	descriptions := make(chan *prometheus.Desc, 100)
 	newMetrics(nil).Describe(descriptions)
 	close(descriptions)

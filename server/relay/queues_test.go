@@ -29,7 +29,8 @@ func (r *testReplica) disabledStages() map[string]string {
 	return disabled
 }
 
-func TestA18StartupDisablesOnlyTheAffectedStagesUntilTheRepair(t *testing.T) {
+// Rules: A18
+func TestQueues_StartupDisablesOnlyTheAffectedStagesUntilTheRepair(t *testing.T) {
 	const config = `
 sources: {in: {mem: {webhook: true}, queue: short, dedup-window: 1h}}
 schedules: {tick: {every: 1h, queue: short}}
@@ -79,7 +80,8 @@ destinations: {out: {mem: {}, queue: short}}`
 	})
 }
 
-func TestRL1WithdrawnSettingReturnsToTheStagesDefault(t *testing.T) {
+// Rules: RL1
+func TestQueues_WithdrawnSettingReturnsToTheStagesDefault(t *testing.T) {
 	withRelay(t, `destinations: {my: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		ctx, anyone := t.Context(), access.Caller{}
 		three := api.Settings{MaxAttempts: new(int32(3))}
@@ -97,7 +99,8 @@ func TestRL1WithdrawnSettingReturnsToTheStagesDefault(t *testing.T) {
 	})
 }
 
-func TestRL1QueueSettingsAreADeclaration(t *testing.T) {
+// Rules: RL1
+func TestQueue_SettingsAreADeclaration(t *testing.T) {
 	const created = `destinations: {my: {mem: {}, queue-settings: {lease: 1m, max-attempts: 3, max-messages: 7, max-in-flight: 4}}}`
 	const changed = `destinations: {my: {mem: {}, queue-settings: {lease: 2m, max-messages: 0, max-in-flight: 5}}}`
 	withRelay(t, created, func(t *testing.T, r *testReplica) {
@@ -128,13 +131,15 @@ func TestRL1QueueSettingsAreADeclaration(t *testing.T) {
 	})
 }
 
-func TestRL1QueueOfRejectedEventsCausesNoWarning(t *testing.T) {
+// Rules: RL1
+func TestQueue_OfRejectedEventsCausesNoWarning(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		require.NotContains(t, r.logged(), "queue-settings")
 	})
 }
 
-func TestA18ReloadDoesNotMoveASourceToAQueueThatCannotExist(t *testing.T) {
+// Rules: A18
+func TestQueues_ReloadDoesNotMoveASourceToAQueueThatCannotExist(t *testing.T) {
 	const moved = `sources: {in: {mem: {webhook: true}, queue: new}}`
 	withRelay(t, `{}`, func(t *testing.T, unlimited *testReplica) {
 		r := startReplica(t, unlimited.store, correctedSource, func(c *options.Options) { c.MaxQueues = 1 })
@@ -149,7 +154,8 @@ func TestA18ReloadDoesNotMoveASourceToAQueueThatCannotExist(t *testing.T) {
 	})
 }
 
-func TestA18SourceStoresEventsAfterAReloadDuringAnOutage(t *testing.T) {
+// Rules: A18
+func TestQueues_SourceStoresEventsAfterAReloadDuringAnOutage(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		r.store.Inject(faults.GetQueue, faults.Fault{Refuse: true})
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {mem: {webhook: true}, dedup-window: 14d}}`)))
@@ -162,7 +168,8 @@ func TestA18SourceStoresEventsAfterAReloadDuringAnOutage(t *testing.T) {
 
 const day = 24 * time.Hour
 
-func TestIN4SourceRaisesARetentionThatNobodyChose(t *testing.T) {
+// Rules: IN4
+func TestQueues_SourceRaisesARetentionThatNobodyChose(t *testing.T) {
 	withRelay(t, `destinations: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		for i, tt := range []struct {
 			window string
@@ -181,7 +188,8 @@ func TestIN4SourceRaisesARetentionThatNobodyChose(t *testing.T) {
 	})
 }
 
-func TestIN4SourceReportsARetentionThatSomeoneChose(t *testing.T) {
+// Rules: IN4
+func TestQueues_SourceReportsARetentionThatSomeoneChose(t *testing.T) {
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		spec := api.QueueSpec{Name: "in", Settings: api.Settings{CompletedRetention: new(time.Hour)}}
 		_, err := r.admin.CreateQueue(t.Context(), access.Caller{}, spec)

@@ -34,7 +34,8 @@ func (r *testReplica) sendUnsigned() {
 	r.source("in").ReportUnverified(r.t.Context(), CodeUnauthenticated, ErrAnonymous)
 }
 
-func TestIN11SustainedRefusalsAreAProblem(t *testing.T) {
+// Rules: IN11
+func TestRefusals_SustainedRefusalsAreAProblem(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		other := startReplica(t, r.store.Store, `{}`)
 		for i := range 4 {
@@ -54,7 +55,8 @@ func TestIN11SustainedRefusalsAreAProblem(t *testing.T) {
 	})
 }
 
-func TestIN11OneOversizedEventIsAProblem(t *testing.T) {
+// Rules: IN11
+func TestRefusals_OneOversizedEventIsAProblem(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		r.source("in").ReportUnverified(t.Context(), CodeTooLarge, errors.New("too large"))
 		require.Zero(t, r.findingOf("in", api.CauseSourceRejecting))
@@ -64,7 +66,8 @@ func TestIN11OneOversizedEventIsAProblem(t *testing.T) {
 	})
 }
 
-func TestIN11BriefRefusalsAreOnlyNoted(t *testing.T) {
+// Rules: IN11
+func TestRefusals_BriefRefusalsAreOnlyNoted(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		for range 2 {
 			for range 20 {
@@ -78,7 +81,8 @@ func TestIN11BriefRefusalsAreOnlyNoted(t *testing.T) {
 	})
 }
 
-func TestIN11UnverifiedRequestsAreAProblemOnlyWhileNothingVerifies(t *testing.T) {
+// Rules: IN11
+func TestRefusals_UnverifiedRequestsAreAProblemOnlyWhileNothingVerifies(t *testing.T) {
 	for _, interval := range []time.Duration{15 * time.Second, 20 * time.Minute} {
 		withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 			for i := range 4 {
@@ -100,7 +104,8 @@ func TestIN11UnverifiedRequestsAreAProblemOnlyWhileNothingVerifies(t *testing.T)
 	}
 }
 
-func TestIN11UnsignedRequestsAreAProblemOnlyWithoutPauses(t *testing.T) {
+// Rules: IN11
+func TestRefusals_UnsignedRequestsAreAProblemOnlyWithoutPauses(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		for _, interval := range []time.Duration{5 * time.Minute, 10 * time.Second} {
 			for range 6 {
@@ -113,7 +118,8 @@ func TestIN11UnsignedRequestsAreAProblemOnlyWithoutPauses(t *testing.T) {
 	})
 }
 
-func TestIN11OneSignedRequestDoesNotMakeUnsignedOnesAProblem(t *testing.T) {
+// Rules: IN11
+func TestRefusals_OneSignedRequestDoesNotMakeUnsignedOnesAProblem(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		r.forge()
 		for range 3 {
@@ -125,7 +131,9 @@ func TestIN11OneSignedRequestDoesNotMakeUnsignedOnesAProblem(t *testing.T) {
 }
 
 // With a wrong verify.header, every genuine request looks unsigned.
-func TestIN11UnsignedRequestAfterAPauseNeitherEndsNorExtendsAProblem(t *testing.T) {
+//
+// Rules: IN11
+func TestRefusals_UnsignedRequestAfterAPauseNeitherEndsNorExtendsAProblem(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		burst := func() {
 			for range 4 {
@@ -151,7 +159,8 @@ func TestIN11UnsignedRequestAfterAPauseNeitherEndsNorExtendsAProblem(t *testing.
 	})
 }
 
-func TestIN11UnverifiedRequestsAreNoProblemWhileAnotherReplicaVerifies(t *testing.T) {
+// Rules: IN11
+func TestRefusals_UnverifiedRequestsAreNoProblemWhileAnotherReplicaVerifies(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		other := startReplica(t, r.store.Store, correctedSource)
 		for i := range 12 {
@@ -170,7 +179,8 @@ func TestIN11UnverifiedRequestsAreNoProblemWhileAnotherReplicaVerifies(t *testin
 	})
 }
 
-func TestIN11ConsumerThatCannotStoreIsAProblem(t *testing.T) {
+// Rules: IN11
+func TestRefusals_ConsumerThatCannotStoreIsAProblem(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		for _, outage := range []time.Duration{20 * time.Second, 5 * time.Minute} {
 			r.store.Inject(faults.Enqueue, faults.Fault{Refuse: true})

@@ -95,7 +95,8 @@ func (r *testReplica) problemSeries() (series []string) {
 	return series
 }
 
-func TestIN9ReplayKeepsOrderAndIdentity(t *testing.T) {
+// Rules: IN9
+func TestRejected_ReplayKeepsOrderAndIdentity(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.keep("1", "2", "2", "3", "4", "5", "6")
 		require.Len(t, r.messages("in.rejected"), 6, "a retry is kept once")
@@ -122,7 +123,8 @@ func TestIN9ReplayKeepsOrderAndIdentity(t *testing.T) {
 	})
 }
 
-func TestIN9EventIsNotAcknowledgedUnlessItIsKept(t *testing.T) {
+// Rules: IN9
+func TestRejected_EventIsNotAcknowledgedUnlessItIsKept(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
 		_, err := r.source("in").Accept(t.Context(), &Event{DeliveryID: "1"})
@@ -130,7 +132,8 @@ func TestIN9EventIsNotAcknowledgedUnlessItIsKept(t *testing.T) {
 	})
 }
 
-func TestIN9OnlyRetriesAreKeptOnce(t *testing.T) {
+// Rules: IN9
+func TestRejected_OnlyRetriesAreKeptOnce(t *testing.T) {
 	const config = `sources: {a: {queue: in, mem: {webhook: true}, topic: body.x}, b: {queue: in, mem: {}, topic: body.x}}`
 	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		want := 0
@@ -161,7 +164,8 @@ func TestIN9OnlyRetriesAreKeptOnce(t *testing.T) {
 	})
 }
 
-func TestIN9KeptEventRoundTripsWithoutCredentials(t *testing.T) {
+// Rules: IN9
+func TestRejected_KeptEventRoundTripsWithoutCredentials(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		const config = `sources: {in: {mem: {token: {env: SECRET}}, filter: body.wrong, keep-headers: [x-page-token]}}`
 		r = startReplica(t, r.store, config, func(c *options.Options) { c.MaxPayloadBytes = 200_000 })
@@ -189,7 +193,8 @@ func TestIN9KeptEventRoundTripsWithoutCredentials(t *testing.T) {
 	})
 }
 
-func TestIN9TruncatedForgedAndInvalidEventsAreNotReplayed(t *testing.T) {
+// Rules: IN9
+func TestRejected_TruncatedForgedAndInvalidEventsAreNotReplayed(t *testing.T) {
 	const config = `sources: {in: {mem: {}}}`
 	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		require.NoError(t, r.source("in").Store(t.Context(), []Event{{Body: make([]byte, 1001)}, {ContentType: "\xff"}}))
@@ -208,7 +213,8 @@ func TestIN9TruncatedForgedAndInvalidEventsAreNotReplayed(t *testing.T) {
 	})
 }
 
-func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
+// Rules: IN9
+func TestRejected_ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, old *testReplica) {
 		var want []string
 		for i := range 20 {
@@ -241,7 +247,8 @@ func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 	})
 }
 
-func TestIN9ReplayStopsAtAFullQueue(t *testing.T) {
+// Rules: IN9
+func TestRejected_ReplayStopsAtAFullQueue(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {webhook: true}, topic: body.wrong, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *testReplica) {
 		r.keep("1", "2", "3")
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(correctedSource)))
@@ -252,7 +259,8 @@ func TestIN9ReplayStopsAtAFullQueue(t *testing.T) {
 	})
 }
 
-func TestIN9OnlyThePayloadHasHeaders(t *testing.T) {
+// Rules: IN9
+func TestRejected_OnlyThePayloadHasHeaders(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		headers := map[string]string{"x-origin-verify": "private", "x-webhook-key": "private", "x-original-uri": "/hook?token=private"}
 		body := strings.Repeat("x", int(r.MaxPayloadBytes))
@@ -269,7 +277,8 @@ func TestIN9OnlyThePayloadHasHeaders(t *testing.T) {
 	})
 }
 
-func TestIN9EventIsKeptAtTheLimitOfQueues(t *testing.T) {
+// Rules: IN9
+func TestRejected_EventIsKeptAtTheLimitOfQueues(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, other *testReplica) {
 		r := startReplica(t, other.store, brokenSource, func(c *options.Options) { c.MaxQueues = 1 })
 		r.keep("1")
@@ -279,7 +288,8 @@ func TestIN9EventIsKeptAtTheLimitOfQueues(t *testing.T) {
 	})
 }
 
-func TestIN9ReplayNeedsTheOperatorRoleAndASource(t *testing.T) {
+// Rules: IN9
+func TestRejected_ReplayNeedsTheOperatorRoleAndASource(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.keep("1")
 		replayAs := func(role auth.Role) (api.RejectedReplayResult, error) {
@@ -298,7 +308,8 @@ func TestIN9ReplayNeedsTheOperatorRoleAndASource(t *testing.T) {
 	})
 }
 
-func TestIN9KeptEventsNeverExpireAndAreExplained(t *testing.T) {
+// Rules: IN9
+func TestRejected_KeptEventsNeverExpireAndAreExplained(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, other *testReplica) {
 		r := startReplica(t, other.store, brokenSource, func(c *options.Options) { c.QueueDefaults.DeadRetention = time.Second })
 		require.Empty(t, r.problems("in"))
@@ -326,7 +337,8 @@ func TestIN9KeptEventsNeverExpireAndAreExplained(t *testing.T) {
 	})
 }
 
-func TestIN9ReplayUsesThePresetOfTheCorrectedSource(t *testing.T) {
+// Rules: IN9
+func TestRejected_ReplayUsesThePresetOfTheCorrectedSource(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		_, err := r.source("in").Accept(t.Context(), &Event{Headers: map[string]string{"delivery": "1"}})
 		require.ErrorContains(t, err, CodeMissingKey)

@@ -41,7 +41,8 @@ func (r *testReplica) requireGracePeriodEnds(d time.Duration, code string) {
 	require.NotContains(r.t, dead.LastError, "unhandled since")
 }
 
-func TestRL8MessageWaitsAndIsThenDeadLettered(t *testing.T) {
+// Rules: RL8
+func TestRollout_MessageWaitsAndIsThenDeadLettered(t *testing.T) {
 	for name, tt := range map[string]struct {
 		config, code string
 		period       time.Duration
@@ -67,7 +68,8 @@ func TestRL8MessageWaitsAndIsThenDeadLettered(t *testing.T) {
 	}
 }
 
-func TestRL8HoldKeepsTheGracePeriod(t *testing.T) {
+// Rules: RL8
+func TestRollout_HoldKeepsTheGracePeriod(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, grace-period: 1m}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(failWith(&SendError{Err: errors.New("empty"), DeadCode: CodeInvalidAddress}))
 		r.add("out", forGroup("a", 1)...)
@@ -84,7 +86,8 @@ func TestRL8HoldKeepsTheGracePeriod(t *testing.T) {
 	})
 }
 
-func TestRL8OtherMessagesDoNotWait(t *testing.T) {
+// Rules: RL8
+func TestRollout_OtherMessagesDoNotWait(t *testing.T) {
 	withRelay(t, `destinations: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		r.add("in", withPayloads("sent")...)
 		r.onSend(failWith(&SendError{Err: errors.New("large"), DeadCode: CodeTooLarge}))
@@ -103,7 +106,8 @@ func (s distantStore) Claim(ctx context.Context, p storage.ClaimParams) (storage
 	return s.Store.Claim(ctx, p)
 }
 
-func TestRL8UpdatedReplicaGetsTheMessagesEvenIfItIsSlower(t *testing.T) {
+// Rules: RL8
+func TestRollout_UpdatedReplicaGetsTheMessagesEvenIfItIsSlower(t *testing.T) {
 	for name, tt := range map[string]struct {
 		old, updated, key string
 		n                 int
@@ -127,7 +131,8 @@ func TestRL8UpdatedReplicaGetsTheMessagesEvenIfItIsSlower(t *testing.T) {
 	}
 }
 
-func TestRL8ReloadRestartsThePeriodAndCanRepair(t *testing.T) {
+// Rules: RL8
+func TestRollout_ReloadRestartsThePeriodAndCanRepair(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.add("in", withTopic(1, "unknown", "k")...)
 		advance(4 * time.Minute)
@@ -142,7 +147,8 @@ func TestRL8ReloadRestartsThePeriodAndCanRepair(t *testing.T) {
 	})
 }
 
-func TestRL8StartRestartsThePeriod(t *testing.T) {
+// Rules: RL8
+func TestRollout_StartRestartsThePeriod(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.Stop()
 		r.add("in", withTopic(1, "new", "")...)
@@ -151,7 +157,8 @@ func TestRL8StartRestartsThePeriod(t *testing.T) {
 	})
 }
 
-func TestRL8DelayAndRedriveRestartThePeriod(t *testing.T) {
+// Rules: RL8
+func TestRollout_DelayAndRedriveRestartThePeriod(t *testing.T) {
 	withRelay(t, oldRoutes, func(_ *testing.T, r *testReplica) {
 		r.add("in", storage.NewMessage{Delay: 6 * time.Minute})
 		r.requireGracePeriodEnds(11*time.Minute, CodeNoRoute)
@@ -168,7 +175,8 @@ func (r *testReplica) redriveAll() {
 	require.NoError(r.t, err)
 }
 
-func TestRL8RedriveGivesAKeyOneNewPeriod(t *testing.T) {
+// Rules: RL8
+func TestRollout_RedriveGivesAKeyOneNewPeriod(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.add("in", withTopic(20, "new", "k")...)
 		advance(6 * time.Minute)
@@ -182,7 +190,8 @@ func TestRL8RedriveGivesAKeyOneNewPeriod(t *testing.T) {
 	})
 }
 
-func TestRL8RedriveDuringARolloutUnblocksAKey(t *testing.T) {
+// Rules: RL8
+func TestRollout_RedriveDuringARolloutUnblocksAKey(t *testing.T) {
 	const config = `routers: {in: {queue-settings: {ordering: block-on-dead}, routes: [{topic: %s, to: [out]}]}}`
 	withRelay(t, fmt.Sprintf(config, "old"), func(t *testing.T, outdated *testReplica) {
 		outdated.add("in", withTopic(10, "new", "k")...)
@@ -196,7 +205,8 @@ func TestRL8RedriveDuringARolloutUnblocksAKey(t *testing.T) {
 	})
 }
 
-func TestRL8RedrivesDoNotProlongAnotherMessagesWait(t *testing.T) {
+// Rules: RL8
+func TestRollout_RedrivesDoNotProlongAnotherMessagesWait(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.add("in", withTopic(1, "new", "redriven")...)
 		advance(2 * time.Minute)
@@ -208,7 +218,8 @@ func TestRL8RedrivesDoNotProlongAnotherMessagesWait(t *testing.T) {
 	})
 }
 
-func TestRL8WaitsWithinAKeyDoNotAddUp(t *testing.T) {
+// Rules: RL8
+func TestRollout_WaitsWithinAKeyDoNotAddUp(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.add("in", append(withTopic(20, "unknown", "k"), withTopic(1, "old", "k")...)...)
 		advance(5*time.Minute + 5*time.Second)
@@ -217,7 +228,8 @@ func TestRL8WaitsWithinAKeyDoNotAddUp(t *testing.T) {
 	})
 }
 
-func TestRL8BacklogOfWaitingMessagesIsPacedAndDelaysNoOther(t *testing.T) {
+// Rules: RL8
+func TestRollout_BacklogOfWaitingMessagesIsPacedAndDelaysNoOther(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		const backlog = 1000
 		r.add("in", withTopic(backlog, "unknown", "")...)

@@ -20,7 +20,8 @@ import (
 
 const fanOut = `routers: {in: {routes: [{to: [a, b]}]}}`
 
-func TestRT1TopicPatterns(t *testing.T) {
+// Rules: RT1
+func TestRouter_TopicPatterns(t *testing.T) {
 	for pattern, topics := range map[string]map[string]bool{
 		"order.*":  {"order.paid": true, "order.a.b": false, "order.": false, "orderxpaid": false, "my.order.paid": false},
 		"order.**": {"order.paid": true, "order.a.b": true, "order": false},
@@ -34,7 +35,8 @@ func TestRT1TopicPatterns(t *testing.T) {
 	}
 }
 
-func TestRT1RL2Routes(t *testing.T) {
+// Rules: RT1, RL2
+func TestRouter_Routes(t *testing.T) {
 	const config = `
 routers:
   in:
@@ -69,7 +71,8 @@ routers:
 	}
 }
 
-func TestRT2CreatesEachCopyOnce(t *testing.T) {
+// Rules: RT2
+func TestRouter_CreatesEachCopyOnce(t *testing.T) {
 	for name, tt := range map[string]struct {
 		fault faults.Fault
 		lost  int
@@ -98,7 +101,8 @@ func TestRT2CreatesEachCopyOnce(t *testing.T) {
 	}
 }
 
-func TestRT3KeepsTheOrderOfEachKeyOnTwoReplicas(t *testing.T) {
+// Rules: RT3
+func TestRouter_KeepsTheOrderOfEachKeyOnTwoReplicas(t *testing.T) {
 	withRelay(t, fanOut, func(t *testing.T, r *testReplica) {
 		other := startReplica(t, r.store.Store, fanOut)
 		r.store.Inject(faults.Settle, faults.Fault{DropResponse: true, After: 1, Times: 8})
@@ -120,7 +124,8 @@ func TestRT3KeepsTheOrderOfEachKeyOnTwoReplicas(t *testing.T) {
 	})
 }
 
-func TestRT4AFullQueueDelaysNoOther(t *testing.T) {
+// Rules: RT4
+func TestRouter_AFullQueueDelaysNoOther(t *testing.T) {
 	const config = fanOut + `
 destinations:
   a: {queue: stuck, mem: {}, transform: b"stuck", queue-settings: {max-messages: 1}}
@@ -145,7 +150,7 @@ destinations:
 	})
 }
 
-func TestDeletedQueuesGetTheirSettingsBack(t *testing.T) {
+func TestRouter_DeletedQueuesGetTheirSettingsBack(t *testing.T) {
 	const config = `
 sources: {in: {mem: {}, filter: body}, lone: {mem: {}}}
 routers: {in: {routes: [{to: [out]}]}}
@@ -171,7 +176,8 @@ destinations: {out: {mem: {}}, idle: {mem: {}}}`
 	})
 }
 
-func TestRT2CopyInheritsGroupAndBatch(t *testing.T) {
+// Rules: RT2
+func TestRouter_CopyInheritsGroupAndBatch(t *testing.T) {
 	const config = `routers: {in: {match: all, routes: [{to: [a]}, {to: [b], leave-group: true}, {to: [c], leave-batch: true}]}}`
 	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		r.add("in", storage.NewMessage{GroupKey: "tenant", Batch: storage.BatchRef{Queue: "home", Key: "import"}})
@@ -182,7 +188,7 @@ func TestRT2CopyInheritsGroupAndBatch(t *testing.T) {
 	})
 }
 
-func TestSourceChoosesOrderAndGroup(t *testing.T) {
+func TestRouter_SourceChoosesOrderAndGroup(t *testing.T) {
 	const config = `sources: {in: {mem: {}, ordering-key: body.customer, group-key: body.tenant}}`
 	withRelay(t, config, func(t *testing.T, r *testReplica) {
 		events := []Event{{Body: []byte(`{"customer": "c", "tenant": "t"}`)}, {Body: []byte(`{"customer": "c"}`)}}
@@ -193,7 +199,8 @@ func TestSourceChoosesOrderAndGroup(t *testing.T) {
 	})
 }
 
-func TestA15RelaySharesNoLimitWithAPrincipalNamedRelay(t *testing.T) {
+// Rules: A15
+func TestRouter_RelaySharesNoLimitWithAPrincipalNamedRelay(t *testing.T) {
 	withRelay(t, fanOut, func(t *testing.T, r *testReplica) {
 		tenant := &auth.Principal{Name: "relay", Grants: []auth.Grant{{Role: auth.Worker, Pattern: "a"}}, Limits: auth.Limits{Waiters: 1}}
 		_, err := r.broker.Claim(t.Context(), access.Caller{Principal: tenant}, broker.ClaimRequest{Queue: "a", MaxMessages: 1, Wait: time.Second})

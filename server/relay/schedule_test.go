@@ -146,7 +146,8 @@ func (c *scheduleCluster) total(status string, replicas ...*Relay) (n int) {
 	return n
 }
 
-func TestSC1EachTickIsEnqueuedOnce(t *testing.T) {
+// Rules: SC1
+func TestSchedule_EachTickIsEnqueuedOnce(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:20:00Z", func(t *testing.T, c *scheduleCluster) {
 		a := c.start("every: 1h, payload: old, content-type: text/plain, attributes: {team: ops}")
 		c.pass(7 * time.Minute)
@@ -169,7 +170,8 @@ func TestSC1EachTickIsEnqueuedOnce(t *testing.T) {
 	})
 }
 
-func TestSC1IdleScheduleRarelyQueries(t *testing.T) {
+// Rules: SC1
+func TestSchedule_IdleScheduleRarelyQueries(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:20:00Z", func(t *testing.T, c *scheduleCluster) {
 		c.start(`cron: "@daily"`)
 		before := c.store.Calls(faults.Any)
@@ -178,7 +180,8 @@ func TestSC1IdleScheduleRarelyQueries(t *testing.T) {
 	})
 }
 
-func TestSC2ExpiredKeyIsNotReused(t *testing.T) {
+// Rules: SC2
+func TestSchedule_ExpiredKeyIsNotReused(t *testing.T) {
 	const options = "every: 4h, missed: all"
 	for name, test := range map[string]func(*testing.T, *scheduleCluster){
 		"restart": func(_ *testing.T, c *scheduleCluster) {
@@ -219,7 +222,8 @@ func TestSC2ExpiredKeyIsNotReused(t *testing.T) {
 	}
 }
 
-func TestSC3MissedTicks(t *testing.T) {
+// Rules: SC3
+func TestSchedule_MissedTicks(t *testing.T) {
 	for policy, want := range map[string]struct {
 		ticks  string
 		missed int
@@ -263,7 +267,8 @@ func TestSC3MissedTicks(t *testing.T) {
 	}
 }
 
-func TestSC4DaylightSavingTime(t *testing.T) {
+// Rules: SC4
+func TestSchedule_DaylightSavingTime(t *testing.T) {
 	// In Berlin, the clocks change at 01:00 UTC on both days.
 	for start, want := range map[string]string{"2026-03-29T00:00:00Z": "01:00", "2026-10-25T00:00:00Z": "00:30"} {
 		withScheduleCluster(t, start, func(t *testing.T, c *scheduleCluster) {
@@ -279,7 +284,8 @@ func TestSC4DaylightSavingTime(t *testing.T) {
 	}
 }
 
-func TestSC5Overlap(t *testing.T) {
+// Rules: SC5
+func TestSchedule_Overlap(t *testing.T) {
 	for policy, want := range map[string]struct {
 		before, after      string
 		claimable, skipped int
@@ -300,7 +306,8 @@ func TestSC5Overlap(t *testing.T) {
 	}
 }
 
-func TestRL1InvalidSchedules(t *testing.T) {
+// Rules: RL1
+func TestSchedule_InvalidSchedules(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
 		for options, want := range map[string]string{
 			``:                                                      "schedules.s: set exactly one",
@@ -327,7 +334,8 @@ func TestRL1InvalidSchedules(t *testing.T) {
 	})
 }
 
-func TestRL1ScheduleReplacesItsDeletedQueue(t *testing.T) {
+// Rules: RL1
+func TestSchedule_ReplacesItsDeletedQueue(t *testing.T) {
 	for _, overlap := range []string{"allow", "skip"} {
 		withScheduleCluster(t, "2030-01-01T00:00:30Z", func(t *testing.T, c *scheduleCluster) {
 			c.start("every: 1m, overlap: " + overlap + ", queue-settings: {max-attempts: 3}")
@@ -347,7 +355,8 @@ func (c *scheduleCluster) reload(r *Relay, config string) {
 	synctest.Wait()
 }
 
-func TestRL7ReloadKeepsReplacesAndStopsASchedule(t *testing.T) {
+// Rules: RL7
+func TestSchedule_ReloadKeepsReplacesAndStopsASchedule(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
 		r := c.start("every: 10m")
 		c.forget()
@@ -366,7 +375,8 @@ func TestRL7ReloadKeepsReplacesAndStopsASchedule(t *testing.T) {
 	})
 }
 
-func TestSC2ReloadRestartsAScheduleThatWaitsForTheClock(t *testing.T) {
+// Rules: SC2
+func TestSchedule_ReloadRestartsAScheduleThatWaitsForTheClock(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
 		r := c.start("every: 10m")
 		clockShift.Add(int64(-time.Hour))
@@ -379,7 +389,7 @@ func TestSC2ReloadRestartsAScheduleThatWaitsForTheClock(t *testing.T) {
 	})
 }
 
-func TestStopWaitsForATickAndEndsTheSchedule(t *testing.T) {
+func TestSchedule_StopWaitsForATickAndEndsTheSchedule(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
 		c.store.Inject(faults.Enqueue, faults.Fault{Times: 1, Delay: 500 * time.Millisecond})
 		r := c.start("every: 1m")
@@ -391,7 +401,8 @@ func TestStopWaitsForATickAndEndsTheSchedule(t *testing.T) {
 	})
 }
 
-func TestSC9StoredSchedulesDoNotDelayAFileSchedule(t *testing.T) {
+// Rules: SC9
+func TestSchedule_StoredSchedulesDoNotDelayAFileSchedule(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:01Z", func(t *testing.T, c *scheduleCluster) {
 		r := c.start("every: 1m, catch-up: 1m")
 		c.forget()

@@ -35,7 +35,8 @@ func events(ids ...string) []Event {
 	return es
 }
 
-func TestIN1IN3Accept(t *testing.T) {
+// Rules: IN1, IN3
+func TestSource_Accept(t *testing.T) {
 	const config = `
 sources:
   a: {queue: in, mem: {webhook: true}, filter: body.live, idempotency-key: body.id, transform: body.n}
@@ -81,7 +82,8 @@ sources:
 	})
 }
 
-func TestIN1ServesOnlyWebhookSources(t *testing.T) {
+// Rules: IN1
+func TestSource_ServesOnlyWebhookSources(t *testing.T) {
 	withRelay(t, `sources: {hook: {mem: {webhook: true}}, consumer: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		for request, want := range map[string]int{
 			"POST /inbox/hook": http.StatusAccepted, "GET /inbox/hook": http.StatusMethodNotAllowed,
@@ -95,7 +97,8 @@ func TestIN1ServesOnlyWebhookSources(t *testing.T) {
 	})
 }
 
-func TestIN4RetentionCoversTheDedupWindow(t *testing.T) {
+// Rules: IN4
+func TestSource_RetentionCoversTheDedupWindow(t *testing.T) {
 	withRelay(t, `{sources: {in: {mem: {}}}, destinations: {out: {mem: {}}}}`, func(t *testing.T, r *testReplica) {
 		require.Equal(t, 7*24*time.Hour, r.settings("in").CompletedRetention)
 		for config, want := range map[string]string{
@@ -109,7 +112,8 @@ func TestIN4RetentionCoversTheDedupWindow(t *testing.T) {
 	})
 }
 
-func TestIN5DefaultKeys(t *testing.T) {
+// Rules: IN5
+func TestSource_DefaultKeys(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		cloudEvent := map[string]string{"ce-source": "/shop", "ce-id": "7"}
 		require.NoError(t, r.source("in").Store(t.Context(), []Event{
@@ -123,7 +127,8 @@ func TestIN5DefaultKeys(t *testing.T) {
 	})
 }
 
-func TestIN6RL6OriginAndTraceReachTheDestination(t *testing.T) {
+// Rules: IN6, RL6
+func TestSource_OriginAndTraceReachTheDestination(t *testing.T) {
 	const config = `
 sources: {in: {mem: {}, keep-headers: [X-Kept, X-Source, queuebox.source], topic: headers.kind, filter: '!("cookie" in headers)'}}
 routers: {in: {routes: [{to: [middle]}]}, middle: {routes: [{to: [out]}]}}
@@ -144,7 +149,8 @@ destinations: {out: {mem: {}, send-attributes: [x-kept, x-other]}}`
 	})
 }
 
-func TestIN3IN8OneEventDoesNotFailItsBatch(t *testing.T) {
+// Rules: IN3, IN8
+func TestSource_OneEventDoesNotFailItsBatch(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}, filter: 'int(topic + "0") == 0'}}`, func(t *testing.T, r *testReplica) {
 		batch := events("a", "large", "b", "reused", "type", "c", "expression", "filtered", "d")
 		batch[1].Body, batch[3].BrokerID, batch[4].ContentType = make([]byte, 1001), "a", "\xff\x00"
@@ -164,7 +170,8 @@ func TestIN3IN8OneEventDoesNotFailItsBatch(t *testing.T) {
 	})
 }
 
-func TestIN7StoreWaitsForTheDatabaseAndForRoom(t *testing.T) {
+// Rules: IN7
+func TestSource_StoreWaitsForTheDatabaseAndForRoom(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *testReplica) {
 		r.store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -185,7 +192,8 @@ func TestIN7StoreWaitsForTheDatabaseAndForRoom(t *testing.T) {
 	})
 }
 
-func TestRL1ConsumerReconnectsWithBackoff(t *testing.T) {
+// Rules: RL1
+func TestSource_ConsumerReconnectsWithBackoff(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		var calls atomic.Int32
 		r.consume = func(context.Context, *Source) error {

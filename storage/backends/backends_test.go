@@ -126,7 +126,7 @@ func TestOpen_PostgresHidesThePassword(t *testing.T) {
 	require.NotContains(t, err.Error(), "secret")
 }
 
-func TestCheckAndFile(t *testing.T) {
+func TestBackends_CheckAndFile(t *testing.T) {
 	require.NoError(t, backends.Check("sqlite://a%20b.db?synchronous=full"))
 	require.Equal(t, "a b.db", backends.File("sqlite://a%20b.db"))
 	require.NoError(t, backends.Check("postgres://someone:secret@db/q"))

@@ -18,7 +18,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-func TestD25PostgresConnectsWithTheCurrentPassword(t *testing.T) {
+// Rules: D25
+func TestCredentials_PostgresConnectsWithTheCurrentPassword(t *testing.T) {
 	t.Parallel()
 	pg := dbserver.StartPostgres(t, dbserver.Options{})
 	pg.Exec("CREATE ROLE app LOGIN")
@@ -41,7 +42,8 @@ func TestD25PostgresConnectsWithTheCurrentPassword(t *testing.T) {
 	}
 }
 
-func TestD25MariaDBConnectsWithTheCurrentPassword(t *testing.T) {
+// Rules: D25
+func TestCredentials_MariaDBConnectsWithTheCurrentPassword(t *testing.T) {
 	t.Parallel()
 	m := dbserver.StartMariaDB(t, dbserver.Options{})
 	m.Exec("CREATE USER app@'127.0.0.1'")
@@ -87,7 +89,7 @@ func rotatePassword(t *testing.T, raw string, listenURL bool, setPassword func(s
 	return s
 }
 
-func TestCheckReplacementAcceptsOnlyNewCredentials(t *testing.T) {
+func TestCredentials_CheckReplacementAcceptsOnlyNewCredentials(t *testing.T) {
 	for _, previous := range []string{
 		"postgres://app:secret@db:5432/q?schema=a",
 		"mysql://app:secret@db:5432/q?tls=false",

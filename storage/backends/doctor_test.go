@@ -110,7 +110,8 @@ func holdSnapshot(t *testing.T, driver, dsn, query string) {
 	require.NoError(t, tx.QueryRow(query).Scan(new(int)))
 }
 
-func TestD21_Postgres(t *testing.T) {
+// Rules: D21
+func TestDoctor_Postgres(t *testing.T) {
 	pg := dbserver.StartPostgres(t, dbserver.Options{FakeClock: true, Settings: map[string]string{"max_prepared_transactions": "1"}})
 	admin := pg.CreateDatabase("app")
 	as := func(role string) installation {
@@ -179,7 +180,8 @@ func TestD21_Postgres(t *testing.T) {
 	in.plant("", "warning snapshots: prepared", "")
 }
 
-func TestD21_MariaDB(t *testing.T) {
+// Rules: D21
+func TestDoctor_MariaDB(t *testing.T) {
 	// Use a time zone other than UTC, so that the test fails if a check confuses the two.
 	t.Setenv("TZ", "EST5")
 	m := dbserver.StartMariaDB(t, dbserver.Options{FakeClock: true, Settings: map[string]string{"log_bin": "binlog"}})
@@ -224,7 +226,8 @@ func TestD21_MariaDB(t *testing.T) {
 	in.plant("", "warning snapshots", "")
 }
 
-func TestD21_SQLite(t *testing.T) {
+// Rules: D21
+func TestDoctor_SQLite(t *testing.T) {
 	db := newSQLite(t)
 	in, path := installation{t, db, db}, backends.File(db)
 	require.Len(t, in.findings("ok|warning|fault"), 1, "the other checks need a connection")

@@ -26,7 +26,8 @@ type serverPair struct {
 	limitUser   string        // SQL that limits the user to %d connections
 }
 
-func TestD15Postgres(t *testing.T) {
+// Rules: D15
+func TestFailover_Postgres(t *testing.T) {
 	first := dbserver.StartPostgres(t, dbserver.Options{})
 	first.Exec("CREATE ROLE app LOGIN")
 	first.Exec("CREATE DATABASE q OWNER app")
@@ -81,7 +82,8 @@ func TestD15Postgres(t *testing.T) {
 	})
 }
 
-func TestD15MariaDB(t *testing.T) {
+// Rules: D15
+func TestFailover_MariaDB(t *testing.T) {
 	first := dbserver.StartMariaDB(t, dbserver.Options{})
 	first.Exec("CREATE USER app@'127.0.0.1'")
 	first.Exec("GRANT ALL ON q.* TO app@'127.0.0.1'")

@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/backends"
 )
 
-func TestD13ParametersAreObeyedOrRefused(t *testing.T) {
+// Rules: D13
+func TestParameters_AreObeyedOrRefused(t *testing.T) {
 	const pg, ms = "postgres://u@db/q?", "sqlserver://u@db?database=q&"
 	for raw, want := range map[string]string{
 		pg + "search_path=staging":                                   "schema=NAME",

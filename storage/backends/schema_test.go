@@ -100,7 +100,8 @@ func addMessages(t *testing.T, s storage.Store) {
 	require.Equal(t, storage.ItemApplied, settled.Items[0].Status)
 }
 
-func TestD7_DryRunAndMissingObjects(t *testing.T) {
+// Rules: D7
+func TestSchema_DryRunAndMissingObjects(t *testing.T) {
 	type damage struct{ sql, object string }
 	for name, engine := range map[string]struct {
 		create func(testing.TB) string
@@ -171,7 +172,9 @@ func TestD7_DryRunAndMissingObjects(t *testing.T) {
 
 // Another session holds locks that conflict with every write and schema change. A migration that
 // asked for a lock that delays calls would wait for that session.
-func TestD7_CurrentSchemaNeedsNoLock(t *testing.T) {
+//
+// Rules: D7
+func TestSchema_CurrentSchemaNeedsNoLock(t *testing.T) {
 	for name, engine := range map[string]struct {
 		create func(testing.TB) string
 		driver string
@@ -212,7 +215,9 @@ func TestD7_CurrentSchemaNeedsNoLock(t *testing.T) {
 }
 
 // Development builds edit the first migration in place, so the version does not identify a schema.
-func TestD7_OtherBuildIsRefused(t *testing.T) {
+//
+// Rules: D7
+func TestSchema_OtherBuildIsRefused(t *testing.T) {
 	// The version table of the builds that stored no checksums. They had reached version 4.
 	const unchecked = "DROP TABLE @queuebox_version; CREATE TABLE @% (version_id bigint, is_applied boolean); INSERT INTO @% VALUES (4, true);"
 	for name, engine := range map[string]struct {
@@ -249,14 +254,17 @@ func TestD7_OtherBuildIsRefused(t *testing.T) {
 }
 
 // A running server notices that its database was replaced by one with the same version and objects.
-func TestD7_ReadyComparesChecksums(t *testing.T) {
+//
+// Rules: D7
+func TestSchema_ReadyComparesChecksums(t *testing.T) {
 	db := newSQLite(t)
 	s := mustOpenMigrated(t, db)
 	runSQL(t, db, "UPDATE queuebox_version SET checksum = 'other'")
 	requireOtherBuild(t, s.Ready(t.Context()))
 }
 
-func TestD7_MissingColumn(t *testing.T) {
+// Rules: D7
+func TestSchema_MissingColumn(t *testing.T) {
 	db := newSQLite(t)
 	migrate(t, db)
 	runSQL(t, db, "ALTER TABLE completed DROP COLUMN result")
@@ -322,7 +330,9 @@ func requireMissing(t *testing.T, err error, object string) {
 }
 
 // By default, a MySQL dump omits stored procedures.
-func TestD7_DumpWithoutProcedures(t *testing.T) {
+//
+// Rules: D7
+func TestSchema_DumpWithoutProcedures(t *testing.T) {
 	source, restored := testdb.MySQL(t), testdb.MySQL(t)
 	migrate(t, source)
 	dump, err := mariadbCommand(t, "mariadb-dump", parseURL(t, source)).Output()

@@ -9,9 +9,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// TestL4CountsMessagesThatMove changes a message after QueueStats has read the queue's document, and
+// TestCounts_MessagesThatMove changes a message after QueueStats has read the queue's document, and
 // before it reads the leases.
-func TestL4CountsMessagesThatMove(t *testing.T) {
+//
+// Rules: L4
+func TestCounts_MessagesThatMove(t *testing.T) {
 	t.Parallel()
 	h := new(hook)
 	q := newQueue(t, newDatabase(t).open(t, h.options()), "moving")

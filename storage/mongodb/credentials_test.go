@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestD25ConnectsWithTheCurrentCredentials(t *testing.T) {
+// Rules: D25
+func TestCredentials_ConnectsWithTheCurrentCredentials(t *testing.T) {
 	need.Slow(t, "starts a replica set")
 	t.Parallel()
 	set := dbserver.StartMongoReplicaSet(t, 1, dbserver.Options{})

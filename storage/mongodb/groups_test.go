@@ -35,7 +35,8 @@ func (q testQueue) blockedAfterSweep(t *testing.T) int {
 	return int(stats.Blocked)
 }
 
-func TestG5_G6_SweepKeysReachesEveryGroupAndLocksNoIdleQueue(t *testing.T) {
+// Rules: G5, G6
+func TestGroups_SweepKeysReachesEveryGroupAndLocksNoIdleQueue(t *testing.T) {
 	t.Parallel()
 	const groups = maintenanceBatch + 10
 	var h hook
@@ -77,7 +78,8 @@ func TestG5_G6_SweepKeysReachesEveryGroupAndLocksNoIdleQueue(t *testing.T) {
 	require.Zero(t, left, "group documents")
 }
 
-func TestG5_LargeMembersAreAdmittedInSeveralTransactions(t *testing.T) {
+// Rules: G5
+func TestGroups_LargeMembersAreAdmittedInSeveralTransactions(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, newDatabase(t).open(t, nil), "q")
 	q.limitGroups(t, storage.GroupLimit{MaxInFlight: 1})
@@ -94,7 +96,8 @@ func TestG5_LargeMembersAreAdmittedInSeveralTransactions(t *testing.T) {
 	require.Zero(t, q.blockedAfterSweep(t))
 }
 
-func TestG1_ScanCountsABoundedNumberOfMembers(t *testing.T) {
+// Rules: G1
+func TestGroups_ScanCountsABoundedNumberOfMembers(t *testing.T) {
 	t.Parallel()
 	var h hook
 	q := newQueue(t, newDatabase(t).open(t, h.options()), "q")

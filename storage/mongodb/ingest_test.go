@@ -45,7 +45,8 @@ func TestIngest(t *testing.T) {
 	}
 }
 
-func TestD21_MessagesThatNoServerReads(t *testing.T) {
+// Rules: D21
+func TestIngest_MessagesThatNoServerReads(t *testing.T) {
 	t.Parallel()
 	db := migrated(t, testdb.MongoDB(t))
 	outbox{db: db, name: "q"}.insert(t.Context(), t, "", "order")

@@ -11,7 +11,9 @@ import (
 )
 
 // A false alarm would make the replica refuse claims (C20).
-func TestD15_SlowReadIsNotALostMajority(t *testing.T) {
+//
+// Rules: D15
+func TestMajority_SlowReadIsNotALostMajority(t *testing.T) {
 	t.Parallel()
 	need.Engine(t, "mongodb")
 	need.Slow(t, "starts a replica set")

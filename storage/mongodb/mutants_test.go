@@ -44,7 +44,7 @@ func TestFenceMutants_Torture(t *testing.T) {
 	})
 	// The database's own clock decides here, so no test can make a lease end exactly now.
 	t.Run("mongotx", func(t *testing.T) {
-		requireKilled(t, "../../client/go/mongotx", "../../test/client/mongotx", []string{"-test.run=TestE12/lost_claim"},
+		requireKilled(t, "../../client/go/mongotx", "../../test/client/mongotx", []string{"-test.run=TestTransactions/lost_claim"},
 			mutation{"token", `"token": (token\[:16\])`, `"token": map[bool]any{false: $1, true: bson.M{"$$exists": true}}[MUTATED]`},
 			mutation{"lease", `m\.LeaseEnd\.After\(m\.Mark\.Time\)`, `(MUTATED || $0)`},
 		)

@@ -16,7 +16,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-func TestD13_URL(t *testing.T) {
+// Rules: D13
+func TestOpen_URL(t *testing.T) {
 	for url, want := range map[string]string{
 		"mongodb://a:1,b:2/jobs?replicaSet=rs0&w=majority&tls=true": "",
 		"mongodb+srv://user:secret@cluster.example/jobs":            "",
@@ -37,7 +38,8 @@ func TestD13_URL(t *testing.T) {
 	}
 }
 
-func TestD23_ServersThatAreRefused(t *testing.T) {
+// Rules: D23
+func TestOpen_ServersThatAreRefused(t *testing.T) {
 	for want, response := range map[string]bson.D{
 		"FerretDB":          doc("ferretdb", doc("version", "v2.0.0")),
 		"Azure Cosmos DB":   doc("internal", doc("documentdb_versions", bson.A{"0.100"})),
@@ -65,7 +67,7 @@ func faults(t *testing.T, url string) (text string) {
 	return text
 }
 
-func TestStandaloneServerIsRefused(t *testing.T) {
+func TestStandaloneServer_IsRefused(t *testing.T) {
 	t.Parallel()
 	testdb.MongoDB(t) // run only together with the other MongoDB tests
 	url := dbserver.StartMongoDB(t, dbserver.Options{}).URL("test")
@@ -86,7 +88,8 @@ func withParameter(url, parameter string) string {
 	return url + "?" + parameter
 }
 
-func TestD7_OtherBuildIsRefused(t *testing.T) {
+// Rules: D7
+func TestOpen_OtherBuildIsRefused(t *testing.T) {
 	t.Parallel()
 	cfg := Config{URL: testdb.MongoDB(t), Migrate: true}
 	s, err := Open(t.Context(), cfg)
@@ -119,7 +122,8 @@ func TestD7_OtherBuildIsRefused(t *testing.T) {
 	}
 }
 
-func TestD7_D9_D21_I5_Startup(t *testing.T) {
+// Rules: D7, D9, D21, I5
+func TestOpen_Startup(t *testing.T) {
 	t.Parallel()
 	url := testdb.MongoDB(t)
 	_, err := Open(t.Context(), Config{URL: url})

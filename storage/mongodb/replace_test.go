@@ -11,7 +11,9 @@ import (
 )
 
 // An application's transaction holds the running version while the newer one arrives.
-func TestDB4_NewerVersionWaitsForALockedOne(t *testing.T) {
+//
+// Rules: DB4
+func TestReplace_NewerVersionWaitsForALockedOne(t *testing.T) {
 	t.Parallel()
 	db := newDatabase(t)
 	q := newQueue(t, db.open(t, nil), "q")
@@ -34,7 +36,8 @@ func TestDB4_NewerVersionWaitsForALockedOne(t *testing.T) {
 	require.Equal(t, newer, m.Flow.ReplacedBy)
 }
 
-func TestDB5_ManyRefusedVersionsAreSupersededInPages(t *testing.T) {
+// Rules: DB5
+func TestReplace_ManyRefusedVersionsAreSupersededInPages(t *testing.T) {
 	t.Parallel()
 	db := newDatabase(t)
 	q := newQueue(t, db.open(t, nil), "q")
@@ -58,7 +61,9 @@ func TestDB5_ManyRefusedVersionsAreSupersededInPages(t *testing.T) {
 }
 
 // The retry comes after the enqueue's request has looked for waiting messages of its key.
-func TestDB5_RetriedVersionDoesNotReplaceANewerOne(t *testing.T) {
+//
+// Rules: DB5
+func TestReplace_RetriedVersionDoesNotReplaceANewerOne(t *testing.T) {
 	t.Parallel()
 	db := newDatabase(t)
 	q := newQueue(t, db.open(t, nil), "q")
@@ -75,7 +80,9 @@ func TestDB5_RetriedVersionDoesNotReplaceANewerOne(t *testing.T) {
 }
 
 // Another replica has listed the version before it was refused, and tries to refuse it too late.
-func TestDB5_ReplacedVersionIsNotRefusedAgain(t *testing.T) {
+//
+// Rules: DB5
+func TestReplace_ReplacedVersionIsNotRefusedAgain(t *testing.T) {
 	t.Parallel()
 	db := newDatabase(t)
 	q := newQueue(t, db.open(t, nil), "q")

@@ -57,14 +57,16 @@ func TestOpen_RequiresRowVersioning(t *testing.T) {
 	require.Negative(t, index(s.Requests(), "ALTER DATABASE"), "the options are the administrator's to change")
 }
 
-func TestD9_DefaultSettingsAreDurable(t *testing.T) {
+// Rules: D9
+func TestCheck_DefaultSettingsAreDurable(t *testing.T) {
 	store, err := Open(t.Context(), Config{URL: faketds.Start(t, withStartupChecks(nil)).URL()})
 	require.NoError(t, err)
 	require.Regexp(t, "^durable", store.Capabilities().Durability)
 	require.NoError(t, store.Close())
 }
 
-func TestD9_ForcedDelayedDurability(t *testing.T) {
+// Rules: D9
+func TestCheck_ForcedDelayedDurability(t *testing.T) {
 	forced := goodServer
 	forced.delayed = delayedForced
 	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
@@ -83,7 +85,9 @@ func TestD9_ForcedDelayedDurability(t *testing.T) {
 }
 
 // Azure SQL Database has no sys.dm_hadr_database_replica_states, whereas a managed instance does.
-func TestD21_ReplicationCheckDependsOnEdition(t *testing.T) {
+//
+// Rules: D21
+func TestCheck_ReplicationCheckDependsOnEdition(t *testing.T) {
 	for edition, want := range map[int]storage.Severity{
 		goodServer.edition: storage.SeverityOK, editionAzureManaged: storage.SeverityOK, editionAzureDatabase: storage.SeveritySkipped,
 	} {
@@ -120,7 +124,7 @@ func TestOpen_WarnsOnThirdPartyServer(t *testing.T) {
 	require.Contains(t, log.String(), "level=WARN")
 }
 
-func TestBabelfishIsRefused(t *testing.T) {
+func TestCheck_BabelfishIsRefused(t *testing.T) {
 	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		// An administrator can change @@VERSION on Babelfish, but not this property.
 		if strings.Contains(r.Text, "SERVERPROPERTY('Babelfish')") {
@@ -145,7 +149,8 @@ func TestBabelfishIsRefused(t *testing.T) {
 	require.Regexp(t, want, found[0].Problem)
 }
 
-func TestD7_OpenRefusesOtherSchemas(t *testing.T) {
+// Rules: D7
+func TestCheck_OpenRefusesOtherSchemas(t *testing.T) {
 	for want, d := range map[string]*database{
 		"no QueueBox schema":        {},
 		"has version 100":           {ours: 1, version: 100},

@@ -90,7 +90,8 @@ func TestEntraID_VerifiesCertificateByDefault(t *testing.T) {
 	require.False(t, target.config.TLSConfig.InsecureSkipVerify)
 }
 
-func TestD25ConnectsWithTheCurrentCredentials(t *testing.T) {
+// Rules: D25
+func TestConnector_ConnectsWithTheCurrentCredentials(t *testing.T) {
 	var user, current atomic.Value
 	s := faketds.Start(t, withStartupChecks(func(r faketds.Request) faketds.Response {
 		if r.Kind == faketds.Login {

@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-func TestI5_OpenRepairsCountersOrNamesTheStatement(t *testing.T) {
+// Rules: I5
+func TestCounters_OpenRepairsCountersOrNamesTheStatement(t *testing.T) {
 	const repair = "DBCC CHECKIDENT ('queuebox.incoming', RESEED);"
 	for _, allowed := range []bool{true, false} {
 		s := faketds.Start(t, func(r faketds.Request) faketds.Response {

@@ -12,7 +12,9 @@ import (
 )
 
 // A duplicate enqueue must not report the outcome of a client transaction that may still roll back.
-func TestE1_DuplicateReportsNoUncommittedState(t *testing.T) {
+//
+// Rules: E1
+func TestDirtyReads_DuplicateReportsNoUncommittedState(t *testing.T) {
 	tr := readFile(t, "message_states").tree
 	var states []string
 	for _, d := range all[*ast.DeleteSpecification](tr.statements) {
@@ -66,7 +68,9 @@ func TestDirtyReads_AreDocumented(t *testing.T) {
 }
 
 // A read that skips a moving row must not be followed by a snapshot that lacks the row too.
-func TestM1_MovingMessageIsNotMissed(t *testing.T) {
+//
+// Rules: M1
+func TestDirtyReads_MovingMessageIsNotMissed(t *testing.T) {
 	require.Contains(t, readFile(t, "key_position").tree.tables()[0].hints, "READCOMMITTEDLOCK",
 		"the lookup by key follows incoming_by_queue, which skips")
 	for _, name := range []string{"ids_completed", "ids_cancelled", "find_completed", "find_dead"} {
@@ -82,7 +86,9 @@ func TestM1_MovingMessageIsNotMissed(t *testing.T) {
 }
 
 // A member whose deletion rolls back must find its group, or it would never be admitted.
-func TestG1_GroupIsNotDeletedOnDirtyRead(t *testing.T) {
+//
+// Rules: G1
+func TestDirtyReads_GroupIsNotDeletedOnDirtyRead(t *testing.T) {
 	var checked []string
 	for _, a := range readFile(t, "key_delete").tree.accesses() {
 		if a.index() == "message_group" {
@@ -94,7 +100,9 @@ func TestG1_GroupIsNotDeletedOnDirtyRead(t *testing.T) {
 }
 
 // The row of a committed member is locked while it is refused, but its entry in the index is not.
-func TestF5_SkippingCountReadsOnlyTheIndex(t *testing.T) {
+//
+// Rules: F5
+func TestDirtyReads_SkippingCountReadsOnlyTheIndex(t *testing.T) {
 	text := readFile(t, "batch_incoming_inherited").text
 	require.Contains(t, text, "incoming AS i WITH (READPAST")
 	require.NotContains(t, text, "i.flow")
@@ -102,7 +110,9 @@ func TestF5_SkippingCountReadsOnlyTheIndex(t *testing.T) {
 
 // The record of a busy batch is nearly always locked. A transaction that skipped it would learn too
 // late that the batch is cancelled, and would start again without end.
-func TestF7_BatchRecordIsNotSkipped(t *testing.T) {
+//
+// Rules: F7
+func TestDirtyReads_BatchRecordIsNotSkipped(t *testing.T) {
 	for _, name := range statementNames(t) {
 		for _, tb := range readFile(t, name).tree.tables() {
 			if tb.name == "batch" && !slices.Contains(tb.hints, "UPDLOCK") {
@@ -113,6 +123,8 @@ func TestF7_BatchRecordIsNotSkipped(t *testing.T) {
 }
 
 // A scan that waited for the marks would wait for client transactions in every queue.
-func TestE12_ListingSkipsOpenSettlements(t *testing.T) {
+//
+// Rules: E12
+func TestDirtyReads_ListingSkipsOpenSettlements(t *testing.T) {
 	require.Contains(t, readFile(t, "ids_marked").tree.tables()[0].hints, "READPAST")
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql"
 )
 
-func TestD21_DiagnosisAndDryRunParse(t *testing.T) {
+// Rules: D21
+func TestDoctor_DiagnosisAndDryRunParse(t *testing.T) {
 	queries, batches := mssql.DiagnosisSQL(t)
 	require.Contains(t, strings.Join(queries, ""), "dead_retention_us", "the last maintenance query must run")
 	require.Equal(t, "CREATE SCHEMA queuebox;", batches[1])
@@ -24,7 +25,9 @@ func TestD21_DiagnosisAndDryRunParse(t *testing.T) {
 }
 
 // The counter check builds its repairs with CONCAT, so the test above sees them only as strings.
-func TestI5_CounterRepairsParse(t *testing.T) {
+//
+// Rules: I5
+func TestDoctor_CounterRepairsParse(t *testing.T) {
 	text := sqlfile.Check(os.DirFS("."), "counters")
 	calls := regexp.MustCompile(`(?s)CONCAT\(\s*N'(.*?;)'\)`).FindAllStringSubmatch(text, -1)
 	require.Len(t, calls, 2)

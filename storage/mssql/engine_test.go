@@ -15,7 +15,7 @@ func TestOfflineConformance(t *testing.T) {
 	require.Empty(t, s.Requests(), "a test that is marked offline sent a statement")
 }
 
-func TestEverySettingAlsoRunsOnMariaDB(t *testing.T) {
+func TestEngine_EverySettingAlsoRunsOnMariaDB(t *testing.T) {
 	require.ElementsMatch(t, enginetest.SQLServerSettings(), enginetest.Settings(engine(Config{}, "queuebox")),
 		"change enginetest.SQLServerSettings and the variant in storage/mysql/variant.go too")
 }

@@ -21,7 +21,9 @@ import (
 
 // For each SQL Server error number, exactly the listed classifier methods must return true. An
 // error that matches none of them is treated as an internal error.
-func TestD8_ErrorClassification(t *testing.T) {
+//
+// Rules: D8
+func TestError_Classification(t *testing.T) {
 	const (
 		rolledBack = 1 << iota
 		again

@@ -299,7 +299,9 @@ func TestClaim_OnTheWire(t *testing.T) {
 
 // A Claim request with a claim id records the position and token of each claimed message in a
 // claim_call row.
-func TestC14_ClaimIDOnTheWire(t *testing.T) {
+//
+// Rules: C14
+func TestExchange_ClaimIDOnTheWire(t *testing.T) {
 	store, x := openScripted(t, claimResponses())
 	id := storage.ClaimID{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
 	_, err := store.Claim(t.Context(), storage.ClaimParams{
@@ -496,7 +498,9 @@ func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 // If enqueue_keys misses an ordering key's head (its one claimable message), the insert
 // violates the unique index message_head. Enqueue must retry and park the new message behind the
 // head.
-func TestO1_EnqueueRetriesSecondHead(t *testing.T) {
+//
+// Rules: O1
+func TestExchange_EnqueueRetriesSecondHead(t *testing.T) {
 	reads := 0
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
 		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts", "default_group"}, []any{fakeNow, int64(7), int32(3), false})),
@@ -608,7 +612,8 @@ func TestSettle_OnTheWire(t *testing.T) {
 	}, x.drain())
 }
 
-func TestC15_UnclaimOnTheWire(t *testing.T) {
+// Rules: C15
+func TestExchange_UnclaimOnTheWire(t *testing.T) {
 	token := storage.Token{15: 1}
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
 		"now": always(rows([]string{"now"}, []any{fakeNow})),
@@ -627,7 +632,8 @@ func TestC15_UnclaimOnTheWire(t *testing.T) {
 	require.Equal(t, [][]any{{"01000000-0000-0000-0000-000000000000"}}, list(x.sent("claim_call_drop"), "list"))
 }
 
-func TestC20_RefundOnTheWire(t *testing.T) {
+// Rules: C20
+func TestExchange_RefundOnTheWire(t *testing.T) {
 	claimed, ref := fakeNow.UnixMicro(), storage.Ref{QueueID: 7, Position: 20}
 	history := fmt.Sprintf(`[[1,2,5,6,"a","failed"],[2,1,%d,7,"b",""]]`, claimed)
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
@@ -647,7 +653,9 @@ func TestC20_RefundOnTheWire(t *testing.T) {
 
 // The lock timeout is shorter than the interval of SQL Server's deadlock monitor, so a deadlock can
 // end as a timeout. The store rolls back and leaves the retry to its caller, as documented.
-func TestD2_DeadlockMayEndAsLockTimeout(t *testing.T) {
+//
+// Rules: D2
+func TestExchange_DeadlockMayEndAsLockTimeout(t *testing.T) {
 	responses := claimResponses()
 	responses["claim_lease"] = always(failing(errLockTimeout, "Lock request time out period exceeded."))
 	store, x := openScripted(t, responses)

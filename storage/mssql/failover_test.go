@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-func TestD15_ReadyReportsReadOnlyAndConnectionLimit(t *testing.T) {
+// Rules: D15
+func TestFailover_ReadyReportsReadOnlyAndConnectionLimit(t *testing.T) {
 	var readOnly, full atomic.Bool
 	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		switch {
@@ -34,7 +35,8 @@ func TestD15_ReadyReportsReadOnlyAndConnectionLimit(t *testing.T) {
 	require.NoError(t, store.Ready(t.Context()))
 }
 
-func TestD15_MissingSecondaryFailsReadinessAndDoctor(t *testing.T) {
+// Rules: D15
+func TestFailover_MissingSecondaryFailsReadinessAndDoctor(t *testing.T) {
 	const setting = "REQUIRED_SYNCHRONIZED_SECONDARIES_TO_COMMIT"
 	var missing atomic.Bool
 	s := faketds.Start(t, func(r faketds.Request) faketds.Response {

@@ -12,7 +12,9 @@ import (
 // The server looks for earlier incoming rows before every enqueue with an ordering key. Normally
 // there are none, and the enqueue's own transaction is the only one. The search never commits,
 // because it would leave the keys that it had to create in order to lock them.
-func TestO10_ListingByKeyCommitsNothing(t *testing.T) {
+//
+// Rules: O10
+func TestIncoming_ListingByKeyCommitsNothing(t *testing.T) {
 	underKeyLock := []string{"incoming_key_probe", "begin", "key_ids", "key_try_lock", "incoming_by_key", "rollback"}
 	for name, c := range map[string]struct {
 		probe faketds.Response

@@ -10,7 +10,7 @@ import (
 )
 
 // Each case introduces one defect into a statement and checks that the linter reports it.
-func TestLintDetectsStatementDefects_NoRace(t *testing.T) {
+func TestLint_DetectsStatementDefects_NoRace(t *testing.T) {
 	need.NoRace(t, "analyzes source files, with no concurrency")
 	l := readSchema(t)
 	source := readEngineSource(t)
@@ -93,7 +93,7 @@ func TestLintDetectsStatementDefects_NoRace(t *testing.T) {
 }
 
 // Each case introduces one defect into the migration and checks that the linter reports it.
-func TestLintDetectsSchemaDefects_NoRace(t *testing.T) {
+func TestLint_DetectsSchemaDefects_NoRace(t *testing.T) {
 	need.NoRace(t, "analyzes source files, with no concurrency")
 	whole := migrations(t)
 	require.Empty(t, schemaProblems(parseSchema(t, whole)), "the unmodified SQL must pass")

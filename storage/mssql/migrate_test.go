@@ -137,7 +137,8 @@ func TestMigrate_NothingToDo(t *testing.T) {
 	}
 }
 
-func TestD7_MigrateRestoresProcedure(t *testing.T) {
+// Rules: D7
+func TestMigrate_RestoresProcedure(t *testing.T) {
 	d := &database{schema: 1, ours: 1, others: 14, version: schemaVersion, missing: "procedure enqueue"}
 	_, _, sent, err := d.migrate(t)
 	require.NoError(t, err)

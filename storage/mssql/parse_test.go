@@ -135,7 +135,7 @@ func TestMigrationsParse(t *testing.T) {
 
 // Both dialects must have the same statements, parameters and result columns, so that the MariaDB
 // tests also cover the Go code that runs on SQL Server.
-func TestStatementsMatchMySQL(t *testing.T) {
+func TestParse_StatementsMatchMySQL(t *testing.T) {
 	mysql, err := renderMySQL()
 	require.NoError(t, err)
 	grouping := func(name string) bool { return strings.HasPrefix(name, "claim_shared_") } // see Engine.ShareClaims
@@ -178,7 +178,7 @@ func TestStatementsMatchMySQL(t *testing.T) {
 
 // Every statement constant in package sqlengine must name a statement, and Go code must run every
 // statement.
-func TestStatementFilesMatchConstants(t *testing.T) {
+func TestParse_StatementFilesMatchConstants(t *testing.T) {
 	source := readEngineSource(t)
 	require.ElementsMatch(t, slices.Collect(maps.Values(source.constants)), statementNames(t))
 	for constant, name := range source.constants {

@@ -69,7 +69,9 @@ func callProblems(tr tree, l dbSchema) (found []string) {
 func procedureNames(l dbSchema) []string { return slices.Sorted(maps.Keys(l.procedures)) }
 
 // The procedures must pass the applicable lint rules (E12, S13).
-func TestE12ProceduresParse(t *testing.T) {
+//
+// Rules: E12
+func TestProcedures_Parse(t *testing.T) {
 	l := readSchema(t)
 	require.Equal(t, slices.Sorted(maps.Keys(procedures)), procedureNames(l))
 	for name, want := range procedures {
@@ -108,7 +110,9 @@ func TestE12ProceduresParse(t *testing.T) {
 // With XACT_ABORT on, THROW rolls back the caller's earlier writes, and its later ones then commit
 // alone. The caller's session may have the option on, so enqueue must turn it off before anything
 // can fail, and nothing that it calls may turn it on again (E12).
-func TestE12_RefusedEnqueueKeepsTheTransaction(t *testing.T) {
+//
+// Rules: E12
+func TestProcedures_RefusedEnqueueKeepsTheTransaction(t *testing.T) {
 	l := readSchema(t)
 	var optionsSet func(tr tree) []string
 	optionsSet = func(tr tree) (found []string) {
@@ -134,7 +138,9 @@ func TestE12_RefusedEnqueueKeepsTheTransaction(t *testing.T) {
 
 // With XACT_ABORT off, an error such as a lock timeout ends only its statement. The caller's batch
 // would continue, and commit its rows without the message (E12).
-func TestE12_FailedEnqueueEndsTheBatch(t *testing.T) {
+//
+// Rules: E12
+func TestProcedures_FailedEnqueueEndsTheBatch(t *testing.T) {
 	enqueue := readSchema(t).procedures["enqueue"]
 	guards := all[*ast.TryCatchStatement](enqueue.statements)
 	require.Len(t, guards, 1)
@@ -148,7 +154,9 @@ func TestE12_FailedEnqueueEndsTheBatch(t *testing.T) {
 
 // A read that inherits the caller's SERIALIZABLE level locks a key range. For a lost claim, that can
 // be the range after the last message, into which every enqueue inserts (E12).
-func TestE12_ProceduresTakeNoRangeLocks(t *testing.T) {
+//
+// Rules: E12
+func TestProcedures_TakeNoRangeLocks(t *testing.T) {
 	for name, tr := range readSchema(t).procedures {
 		for _, tb := range tr.tables() {
 			if tb.name == "marked" || tb.name == "incoming" {
@@ -164,7 +172,9 @@ func TestE12_ProceduresTakeNoRangeLocks(t *testing.T) {
 // The settlement procedure must lock the message before it reads the clock to check the lease (E12,
 // S13). It must insert into the marked table before updating the message, because replicas apply
 // only the settlements listed in that table.
-func TestE12S13MarkStatementOrder(t *testing.T) {
+//
+// Rules: E12, S13
+func TestProcedures_MarkStatementOrder(t *testing.T) {
 	for _, problem := range markProblems(readSchema(t)) {
 		t.Error(problem)
 	}
@@ -200,7 +210,9 @@ func markProblems(l dbSchema) []string {
 }
 
 // Client statements must use their placeholders in the order that GetTransactionSql documents.
-func TestE12ClientStatementsCallProcedures(t *testing.T) {
+//
+// Rules: E12
+func TestProcedures_ClientStatementsCallProcedures(t *testing.T) {
 	l := readSchema(t)
 	for name, want := range map[string]struct {
 		procedure string

@@ -67,7 +67,9 @@ func TestCycle_RoundTrips(t *testing.T) {
 
 // The batch returns the message's id before it commits, so an error that follows the id must still
 // fail the request (D8). A duplicate key restarts it (E6).
-func TestD8_ErrorAfterKeyedInsert(t *testing.T) {
+//
+// Rules: D8
+func TestRoundTrips_ErrorAfterKeyedInsert(t *testing.T) {
 	for name, c := range map[string]struct {
 		statement string
 		first     faketds.Response
@@ -95,7 +97,9 @@ func TestD8_ErrorAfterKeyedInsert(t *testing.T) {
 
 // An error that ends the batch before its COMMIT, such as a missing column, is followed by error 266.
 // The caller must see the cause.
-func TestD7_TransactionCountErrorHidesNothing(t *testing.T) {
+//
+// Rules: D7
+func TestRoundTrips_TransactionCountErrorHidesNothing(t *testing.T) {
 	for number, want := range map[int32]error{errNoColumn: storage.ErrSchema, errNoTable: storage.ErrSchema, errLockTimeout: storage.ErrLocked} {
 		response := failing(errTransactionCount, "Transaction count after EXECUTE indicates a mismatch.")
 		response.Earlier = []faketds.Error{{Number: number, Message: "the cause"}}

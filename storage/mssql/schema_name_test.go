@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-func TestD13_NoRequestNamesTheDefaultSchema(t *testing.T) {
+// Rules: D13
+func TestSchemaName_NoRequestNamesTheDefaultSchema(t *testing.T) {
 	var sent strings.Builder
 	// run calls use with a server whose handler was written for the default schema.
 	run := func(handler func(faketds.Request) faketds.Response, use func(Config)) {

@@ -293,7 +293,9 @@ func mysqlSchema(t *testing.T) (columns map[string][]string, indexes map[string]
 }
 
 // Transactional replication requires a primary key on every table (D17).
-func TestD17_EveryTableHasPrimaryKey(t *testing.T) {
+//
+// Rules: D17
+func TestSchema_EveryTableHasPrimaryKey(t *testing.T) {
 	l, keyed := readSchema(t), map[string]bool{}
 	for _, index := range l.indexes {
 		keyed[index.table] = keyed[index.table] || index.primary

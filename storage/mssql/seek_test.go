@@ -157,7 +157,9 @@ func (a access) matchesFilteredIndex(l dbSchema) bool {
 
 // A claim does not lock the ordering key, and a NOLOCK read can miss an index entry while it moves.
 // Statements that decide whether a key has messages must use an index that no UPDATE changes.
-func TestO1_KeyOccupancyUsesStableIndex(t *testing.T) {
+//
+// Rules: O1
+func TestSeek_KeyOccupancyUsesStableIndex(t *testing.T) {
 	l := readSchema(t)
 	for _, name := range []string{"enqueue_keys", "key_delete"} {
 		tables := readFile(t, name).tree.tables()
@@ -170,7 +172,9 @@ func TestO1_KeyOccupancyUsesStableIndex(t *testing.T) {
 }
 
 // Statements that count the members of a group must use an index that a claim does not change.
-func TestG1_F1_MembersAreCountedThroughStableIndex(t *testing.T) {
+//
+// Rules: G1, F1
+func TestSeek_MembersAreCountedThroughStableIndex(t *testing.T) {
 	l := readSchema(t)
 	for _, name := range []string{"group_status", "group_recount", "group_verify", "group_ready"} {
 		tables := slices.DeleteFunc(readFile(t, name).tree.tables(), func(tb table) bool { return tb.name != "message" })
@@ -184,7 +188,9 @@ func TestG1_F1_MembersAreCountedThroughStableIndex(t *testing.T) {
 
 // An open transaction that creates a table locks rows of the catalog. The schema checks must not
 // wait for them, or another application's migration would make QueueBox unready.
-func TestD7_CatalogReadsDoNotWait(t *testing.T) {
+//
+// Rules: D7
+func TestSeek_CatalogReadsDoNotWait(t *testing.T) {
 	file, err := os.ReadFile("checks.sql")
 	require.NoError(t, err)
 	checks := strings.Split(string(file), "\n-- name: ")[1:]

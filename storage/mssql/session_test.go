@@ -60,7 +60,9 @@ func kinds(requests []faketds.Request) (out []faketds.Kind) {
 
 // Every transaction sets its isolation level and every statement repeats its SET options, so
 // neither is lost when the pool resets a session.
-func TestD1_SettingsSurviveSessionReset(t *testing.T) {
+//
+// Rules: D1
+func TestSession_SettingsSurviveSessionReset(t *testing.T) {
 	db, conn, s := connect(t, nil)
 	for n := range 3 {
 		s.ClearRequests()
@@ -396,7 +398,9 @@ func TestBegin_Cancelled(t *testing.T) {
 }
 
 // A failed commit has an unknown outcome unless it was never sent or was explicitly rejected.
-func TestD8_CommitIsUnknown(t *testing.T) {
+//
+// Rules: D8
+func TestSession_CommitIsUnknown(t *testing.T) {
 	for name, response := range map[string]faketds.Response{
 		"dropped":       {Drop: true},
 		"service error": {Error: faketds.Error{Number: errServiceError, Message: "The service has encountered an error processing your request."}},

@@ -12,7 +12,9 @@ import (
 )
 
 // The Go client must send nothing that ends the application's transaction (E12).
-func TestE12_ClientKeepsTheTransactionAfterARefusedEnqueue(t *testing.T) {
+//
+// Rules: E12
+func TestSqltx_ClientKeepsTheTransactionAfterARefusedEnqueue(t *testing.T) {
 	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
 		if r.Kind != faketds.RPC {
 			return faketds.Response{}

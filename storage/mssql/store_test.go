@@ -86,7 +86,9 @@ func TestStore_UpdateOnTheWire(t *testing.T) {
 }
 
 // A deadlock victim is retried in a new transaction, a limited number of times.
-func TestD2_DeadlockIsRetried(t *testing.T) {
+//
+// Rules: D2
+func TestStore_DeadlockIsRetried(t *testing.T) {
 	victim := failing(errDeadlock, "Transaction (Process ID 51) was deadlocked on lock resources with another process.")
 	store, s := open(t, firstN(2, isPause, victim))
 	_, err := store.SetPaused(t.Context(), "a ", true)
@@ -151,7 +153,8 @@ func TestStore_ReplacesBrokenConnection(t *testing.T) {
 	require.Equal(t, 1, count(s, faketds.Commit))
 }
 
-func TestD8_UnknownCommitIsNotRetried(t *testing.T) {
+// Rules: D8
+func TestStore_UnknownCommitIsNotRetried(t *testing.T) {
 	store, s := open(t, firstN(1000, isCommit, faketds.Response{Drop: true}))
 	_, err := store.SetPaused(t.Context(), "a ", true)
 	require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
@@ -198,7 +201,9 @@ func TestStore_ContextCancelled(t *testing.T) {
 }
 
 // Connections that were closed while idle, as in a failover, are replaced without an error (D3).
-func TestD3_ClosedWhileIdle(t *testing.T) {
+//
+// Rules: D3
+func TestStore_ClosedWhileIdle(t *testing.T) {
 	store, s := open(t, respondToQueueUpdate)
 	const calls = 5
 	for range 3 {

@@ -118,7 +118,8 @@ func TestTLS_FailuresNameTheCause(t *testing.T) {
 	requireCause(faketds.Start(t, nil), "encrypt=true", "server does not support encryption")
 }
 
-func TestD25ConnectsWithTheCurrentCertificateFile(t *testing.T) {
+// Rules: D25
+func TestTLS_ConnectsWithTheCurrentCertificateFile(t *testing.T) {
 	ca := testcert.NewCA(t)
 	issued := ca.Issue(t, "database.example")
 	cert, err := tls.LoadX509KeyPair(issued.CertFile, issued.KeyFile)

@@ -141,7 +141,8 @@ func differences(tsql, engine, text string) (found []string) {
 	return slices.Compact(slices.Sorted(slices.Values(found)))
 }
 
-func TestE12_EnginesRejectTheSameArguments(t *testing.T) {
+// Rules: E12
+func TestValidation_EnginesRejectTheSameArguments(t *testing.T) {
 	tsql := routines(t, "mssql")
 	require.Equal(t, []string{"255"}, validators["mssql"].rules(tsql)["group_key_too_long"])
 	for _, engine := range []string{"sqlite", "postgres", "mysql"} {
@@ -158,7 +159,9 @@ func TestE12_EnginesRejectTheSameArguments(t *testing.T) {
 
 // Every character of an id and a token must be in the alphabet, including those of the checksum,
 // which the routines do not decode.
-func TestE12_EnginesCheckEveryCharacterOfAClaim(t *testing.T) {
+//
+// Rules: E12
+func TestValidation_EnginesCheckEveryCharacterOfAClaim(t *testing.T) {
 	for engine, v := range validators {
 		text := routines(t, engine)
 		for _, c := range []struct {
@@ -177,7 +180,9 @@ func TestE12_EnginesCheckEveryCharacterOfAClaim(t *testing.T) {
 }
 
 // A text comparison would accept "COMPLETE " as an action, which the other engines reject.
-func TestE12_ActionIsComparedAsBytes(t *testing.T) {
+//
+// Rules: E12
+func TestValidation_ActionIsComparedAsBytes(t *testing.T) {
 	tr := readSchema(t).procedures["settle"]
 	cases := all[*ast.SimpleCaseExpression](tr.statements)
 	require.Len(t, cases, 1)

@@ -100,7 +100,8 @@ func TestOpen_CapabilitiesAndClock(t *testing.T) {
 	require.Equal(t, settings+"SELECT "+clockExpr+" AS now", s.Requests()[0].Text)
 }
 
-func TestD3_ConnectionRefused(t *testing.T) {
+// Rules: D3
+func TestWire_ConnectionRefused(t *testing.T) {
 	s := faketds.Start(t, nil)
 	s.Stop()
 	_, err := Open(t.Context(), Config{URL: s.URL()})
@@ -109,7 +110,8 @@ func TestD3_ConnectionRefused(t *testing.T) {
 	require.NotContains(t, err.Error(), "someone")
 }
 
-func TestD3_UnresponsiveServer(t *testing.T) {
+// Rules: D3
+func TestWire_UnresponsiveServer(t *testing.T) {
 	hold := make(chan struct{})
 	s := faketds.Start(t, func(faketds.Request) faketds.Response { return faketds.Response{Hold: hold} })
 	defer s.Stop()

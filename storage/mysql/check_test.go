@@ -40,7 +40,8 @@ func TestMinimumVersion(t *testing.T) {
 	}
 }
 
-func TestD9UnsafeSettingsAreNamed(t *testing.T) {
+// Rules: D9
+func TestCheck_UnsafeSettingsAreNamed(t *testing.T) {
 	for _, c := range []struct{ name, value string }{
 		{"innodb_flush_log_at_trx_commit", "2"},
 		{"innodb_flush_log_at_trx_commit", "0"},

@@ -41,7 +41,9 @@ func claimOne(t *testing.T, s storage.Store, q storage.Queue, lease time.Duratio
 }
 
 // An application may insert a row, call a procedure, and then use LAST_INSERT_ID() to refer to its row.
-func TestD14ProceduresKeepLastInsertID(t *testing.T) {
+//
+// Rules: D14
+func TestClientTx_ProceduresKeepLastInsertID(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	c := claimOne(t, d.store, q, time.Hour)
@@ -63,7 +65,9 @@ func TestD14ProceduresKeepLastInsertID(t *testing.T) {
 
 // A client transaction must validate its claim against the current message row, not the older
 // version in its snapshot. Failing with a serialization conflict is also acceptable (E12, S13).
-func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
+//
+// Rules: E12
+func TestClientTx_FenceIgnoresStaleSnapshot(t *testing.T) {
 	d := newDatabase(t, true)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
@@ -116,7 +120,9 @@ func TestE12FenceIgnoresStaleSnapshot(t *testing.T) {
 
 // ApplyMarks applies the settlements that client transactions have committed. It must skip a message
 // whose ordering key is locked and still process the others (E12).
-func TestE12FinishSkipsLockedKey(t *testing.T) {
+//
+// Rules: E12
+func TestClientTx_FinishSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
@@ -149,7 +155,9 @@ func TestE12FinishSkipsLockedKey(t *testing.T) {
 }
 
 // If an ordering key is locked, Ingest skips that key's messages and ingests the others (E12).
-func TestE12IngestSkipsLockedKey(t *testing.T) {
+//
+// Rules: E12
+func TestClientTx_IngestSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
@@ -189,7 +197,9 @@ func claimWithOrderingKey(t *testing.T, d *database, q storage.Queue, key string
 }
 
 // KILL QUERY skips a procedure's error handler, and the caller may have queued a COMMIT already.
-func TestK14InterruptedCallDoesNotCompleteWithoutFollowUps(t *testing.T) {
+//
+// Rules: K14
+func TestClientTx_InterruptedCallDoesNotCompleteWithoutFollowUps(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	c := claimOne(t, d.store, q, time.Hour)

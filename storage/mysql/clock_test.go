@@ -10,7 +10,7 @@ import (
 )
 
 // Like SYSDATE, the test clock must advance during a lock wait. Reading it must not block setClock.
-func TestClockAdvancesDuringLockWait(t *testing.T) {
+func TestClock_AdvancesDuringLockWait(t *testing.T) {
 	d := newDatabase(t, true)
 	at := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
 	d.setClock(t, at)

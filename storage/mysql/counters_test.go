@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-func TestI5MessageIDsAreRepaired(t *testing.T) {
+// Rules: I5
+func TestCounters_MessageIDsAreRepaired(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	last := enqueue(t, d.store, q.ID, 1)[0].Ref

@@ -14,7 +14,9 @@ import (
 // Messages without an ordering or idempotency key are inserted in autocommit mode. If the response
 // is lost, the outcome is unknown, and the store must not retry because that could create
 // duplicates (D8). The queue lookup before the insert is safe to retry.
-func TestD8AutocommitInsertIsNotRetried(t *testing.T) {
+//
+// Rules: D8
+func TestEnqueue_AutocommitInsertIsNotRetried(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, d.store, "alone")
@@ -36,7 +38,9 @@ func TestD8AutocommitInsertIsNotRetried(t *testing.T) {
 // When a transaction that inserted an idempotency key rolls back, InnoDB wakes all enqueues that
 // are waiting for that key. One of them inserts its message. The others get a duplicate key error
 // or a deadlock, and retry (E6, E2).
-func TestE6ManyWaitersAfterRollback(t *testing.T) {
+//
+// Rules: E6
+func TestEnqueue_ManyWaitersAfterRollback(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "many")
 	for round := range 5 {

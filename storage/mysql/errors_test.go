@@ -21,7 +21,9 @@ func dbError(number uint16, message string) error {
 }
 
 // Only the listed errors prove a rollback. Any other response to COMMIT leaves the outcome unknown.
-func TestD8RollbackErrors(t *testing.T) {
+//
+// Rules: D8
+func TestErrors_RollbackErrors(t *testing.T) {
 	proofs := []uint16{1020, 1021, 1114, 1205, 1206, 1213, 1290, 1412, 1615, 1792, 1836, 3101}
 	for n := range uint16(5000) {
 		want := false
@@ -74,7 +76,7 @@ func TestUnencodedPassword(t *testing.T) {
 }
 
 // Certificate options are rejected if the TLS mode would ignore them.
-func TestRejectsIgnoredCertificateOptions(t *testing.T) {
+func TestErrors_RejectsIgnoredCertificateOptions(t *testing.T) {
 	for _, query := range []string{"tls=preferred&ca=/x", "tls=skip-verify&server-name=db", "tls=false&ca=/x"} {
 		require.ErrorContains(t, mysql.CheckURL("mysql://u@db/q?"+query), "require tls=true", query)
 	}

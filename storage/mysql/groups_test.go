@@ -18,7 +18,9 @@ import (
 
 // The optimizer may materialize an EXISTS subquery or sort for an ORDER BY. Either would make every
 // completion read the group's whole backlog.
-func TestG1_C12_AdmissionDoesNotReadTheBacklog(t *testing.T) {
+//
+// Rules: G1, C12
+func TestGroups_AdmissionDoesNotReadTheBacklog(t *testing.T) {
 	d := newDatabase(t, false)
 	s := settings()
 	s.PerGroup.MaxInFlight = 8
@@ -58,7 +60,9 @@ func TestG1_C12_AdmissionDoesNotReadTheBacklog(t *testing.T) {
 }
 
 // A group without a limit admits its whole backlog, which the scan must not count every second.
-func TestC12_ScanDoesNotCountUnlimitedGroup(t *testing.T) {
+//
+// Rules: C12
+func TestGroups_ScanDoesNotCountUnlimitedGroup(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "groups")
 	enqueue(t, d.store, q.ID, 2000, func(_ int, m *storage.NewMessage) { m.GroupKey = "flood" })
@@ -78,7 +82,9 @@ func TestC12_ScanDoesNotCountUnlimitedGroup(t *testing.T) {
 }
 
 // The server retries such a member alone, so that a stalled replica does not fail other calls.
-func TestE6_FindLockedReportsLockedGroup(t *testing.T) {
+//
+// Rules: E6
+func TestGroups_FindLockedReportsLockedGroup(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "groups")
 	ms := []storage.NewMessage{{QueueID: q.ID, GroupKey: "held"}, {QueueID: q.ID, GroupKey: "free"}, {QueueID: q.ID}}
@@ -93,7 +99,9 @@ func TestE6_FindLockedReportsLockedGroup(t *testing.T) {
 
 // On SQL Server, GetBatch skips an incoming row that is being deleted, and then waits for the batch's
 // record only if that has already been written.
-func TestF7_IngestWritesBatchBeforeItDeletesRows(t *testing.T) {
+//
+// Rules: F7
+func TestGroups_IngestWritesBatchBeforeItDeletesRows(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	queue(t, s, "members")

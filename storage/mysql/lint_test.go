@@ -11,7 +11,9 @@ import (
 
 // JSON_TABLE text columns must declare a character set, because the database default may not cover
 // Unicode. CHAR and LONGTEXT columns are exempt because they hold only hexadecimal or base64 data.
-func TestE11JSONColumnsDeclareCharacterSet(t *testing.T) {
+//
+// Rules: E11
+func TestLint_JSONColumnsDeclareCharacterSet(t *testing.T) {
 	bare := regexp.MustCompile(`(?i)\b(VARCHAR\(\d+\)|MEDIUMTEXT|TINYTEXT|TEXT)\s+PATH`)
 	require.True(t, bare.MatchString("name VARCHAR(255) PATH '$[1]'"))
 	names, err := mysql.Statements()
@@ -24,7 +26,9 @@ func TestE11JSONColumnsDeclareCharacterSet(t *testing.T) {
 }
 
 // Statements must not use NOW() or its synonyms, which do not advance during a lock wait (S13).
-func TestS13StatementsAvoidNow(t *testing.T) {
+//
+// Rules: S13
+func TestLint_StatementsAvoidNow(t *testing.T) {
 	still := regexp.MustCompile(`(?i)\bnow\s*\(|\b(current_timestamp|utc_timestamp|localtime|localtimestamp)\b`)
 	require.True(t, still.MatchString("lease_end > NOW(6)"))
 	names, err := mysql.Statements()

@@ -12,7 +12,9 @@ import (
 
 // Enqueue and Settle honor a LockWait below one second, although InnoDB's lock timeout is in whole
 // seconds. They report which items of the batch need the locked ordering key (E6).
-func TestE6BatchSkipsLockedOrderingKey(t *testing.T) {
+//
+// Rules: E6
+func TestLockedKeys_BatchSkipsLockedOrderingKey(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "keys")

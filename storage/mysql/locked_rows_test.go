@@ -17,7 +17,9 @@ import (
 // The store lets at most four settlements wait for row locks at once (the slow lane). While four
 // are waiting, a fifth settlement whose row is locked only briefly must succeed without waiting for
 // them.
-func TestS13BriefLockBypassesFullSlowLane(t *testing.T) {
+//
+// Rules: S13
+func TestLockedRows_BriefLockBypassesFullSlowLane(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	settling := func(c storage.Claimed) <-chan result[storage.SettleResult] {
@@ -63,7 +65,7 @@ func TestS13BriefLockBypassesFullSlowLane(t *testing.T) {
 
 // Between the listing and the lock, a message can be redriven and fail again for a different reason.
 // Purge locks dead messages with the same statement as Redrive.
-func TestRedriveChecksTheMessageUnderItsLock(t *testing.T) {
+func TestLockedRows_RedriveChecksTheMessageUnderItsLock(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	enqueue(t, d.store, q.ID, 1, withKey("key"))

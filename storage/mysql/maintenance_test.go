@@ -79,7 +79,9 @@ func drain(ctx context.Context, tx *sql.Tx, text string, args ...any) error {
 
 // Retention skips a message whose idempotency key is locked and deletes both on a later run (D6,
 // E5).
-func TestD6RetentionSkipsLockedKey(t *testing.T) {
+//
+// Rules: D6
+func TestMaintenance_RetentionSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	d.completePastRetention(t, q, 3)
@@ -94,7 +96,9 @@ func TestD6RetentionSkipsLockedKey(t *testing.T) {
 }
 
 // Retention skips a locked row and continues past it (D6).
-func TestD6RetentionSkipsLockedRow(t *testing.T) {
+//
+// Rules: D6
+func TestMaintenance_RetentionSkipsLockedRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	d.completePastRetention(t, q, 5)
@@ -107,7 +111,9 @@ func TestD6RetentionSkipsLockedRow(t *testing.T) {
 }
 
 // While one replica runs retention, Retain on another returns without deleting anything (D6).
-func TestD6OneReplicaAtATime(t *testing.T) {
+//
+// Rules: D6
+func TestMaintenance_OneReplicaAtATime(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "alone")
 	d.completePastRetention(t, q, 3)
@@ -141,7 +147,9 @@ func (d *database) pagesRead(t testing.TB) int {
 
 // Deleted rows stay in the indexes while a long transaction can still see them. Between searches,
 // Retain must not scan their range again (D6). A row moved into that range would reveal a scan.
-func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
+//
+// Rules: D6
+func TestMaintenance_RetentionDoesNotRescanDeletedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	d.completePastRetention(t, queue(t, d.store, "cursor"), 3)
 	d.exec(t, "UPDATE completed SET finish_time = SYSDATE(6) - INTERVAL 4 HOUR ORDER BY id LIMIT 1")
@@ -157,7 +165,9 @@ func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
 
 // The search for expired rows reads a few index entries per queue, however many rows are retained
 // (D16).
-func TestD16RetentionSearchSkipsRetainedRows(t *testing.T) {
+//
+// Rules: D16
+func TestMaintenance_RetentionSearchSkipsRetainedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	for id := 1; id <= 2; id++ {
 		d.fillFinished(t, id, 2000)
@@ -182,7 +192,9 @@ func TestD16RetentionSearchSkipsRetainedRows(t *testing.T) {
 
 // A lookup of the first message of a queue or key does not read its backlog (C12, C18). Unlike
 // MariaDB, MySQL sorts all rows of a subquery unless ORDER BY starts with the correlated column.
-func TestC12C18LookupsDoNotReadTheBacklog(t *testing.T) {
+//
+// Rules: C12, C18
+func TestMaintenance_LookupsDoNotReadTheBacklog(t *testing.T) {
 	d := newDatabase(t, false)
 	d.numberedQueues(t, 3)
 	d.fill(t, 1, 1000, readyShape)
@@ -214,7 +226,9 @@ func TestC12C18LookupsDoNotReadTheBacklog(t *testing.T) {
 }
 
 // The sweep skips a locked row and handles it on the next run (C18).
-func TestC18SweepSkipsLockedRow(t *testing.T) {
+//
+// Rules: C18
+func TestMaintenance_SweepSkipsLockedRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	d.fill(t, int(q.ID), 1200, "0, 1, SYSDATE(6) - INTERVAL 1 HOUR, SYSDATE(6) - INTERVAL 1 MINUTE, UNHEX(LPAD(HEX(n.i), 32, '0')), 20")
@@ -238,7 +252,9 @@ func TestC18SweepSkipsLockedRow(t *testing.T) {
 }
 
 // Each queue's statistics include only its own messages (L3).
-func TestL3CountsByQueue(t *testing.T) {
+//
+// Rules: L3
+func TestMaintenance_CountsByQueue(t *testing.T) {
 	d := newDatabase(t, false)
 	want := make(map[int64]storage.QueueStats)
 	for i, n := range []int{3, 900, 0, 2500, 1, 1200} {
@@ -258,7 +274,9 @@ func TestL3CountsByQueue(t *testing.T) {
 
 // A long-running transaction makes InnoDB keep obsolete row versions. They must not slow down
 // claims on a queue with concurrency and rate limits (L1, L2).
-func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
+//
+// Rules: L1, L2
+func TestMaintenance_OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	const rounds = 300
 	d := newDatabase(t, false)
 	set := settings()
@@ -289,7 +307,9 @@ func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 
 // The rows of one batched claim share a timestamp. One Maintain call must delete all of them, even
 // if they span many batches (D16).
-func TestD16MaintainDeletesCallsWithEqualTimes(t *testing.T) {
+//
+// Rules: D16
+func TestMaintenance_MaintainDeletesCallsWithEqualTimes(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, `INSERT INTO claim_call (queue_id, claim_id, claim_time, worker_id, held)
 		SELECT 1, UNHEX(LPAD(HEX(n.i), 32, '0')), '2020-01-01', 'w', '' FROM `+series(450))
@@ -298,7 +318,9 @@ func TestD16MaintainDeletesCallsWithEqualTimes(t *testing.T) {
 }
 
 // Row-based replication and sql_require_primary_key need a primary key on every table (D17).
-func TestD17EveryTableHasPrimaryKey(t *testing.T) {
+//
+// Rules: D17
+func TestMaintenance_EveryTableHasPrimaryKey(t *testing.T) {
 	d := newDatabase(t, false)
 	require.Empty(t, d.lines(t, `SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name NOT IN (
 		SELECT table_name FROM information_schema.statistics WHERE table_schema = DATABASE() AND index_name = 'PRIMARY')`))

@@ -28,7 +28,9 @@ func emptyDatabase(t testing.TB) *database {
 }
 
 // The store checks the schema version both in Open and while it is running (D7).
-func TestD7SchemaVersion(t *testing.T) {
+//
+// Rules: D7
+func TestMigrate_SchemaVersion(t *testing.T) {
 	d := emptyDatabase(t)
 	_, err := mysql.Open(t.Context(), d.config)
 	require.ErrorIs(t, err, storage.ErrNoSchema)
@@ -64,7 +66,9 @@ func TestD7SchemaVersion(t *testing.T) {
 }
 
 // Exactly one of several concurrent migrations applies the schema.
-func TestD7ConcurrentMigrations(t *testing.T) {
+//
+// Rules: D7
+func TestMigrate_ConcurrentMigrations(t *testing.T) {
 	d := emptyDatabase(t)
 	errs := make(chan error)
 	var migrated atomic.Int64
@@ -82,7 +86,9 @@ func TestD7ConcurrentMigrations(t *testing.T) {
 }
 
 // DDL does not roll back, so a migration must be able to rerun over a partial schema.
-func TestD7InterruptedMigration(t *testing.T) {
+//
+// Rules: D7
+func TestMigrate_InterruptedMigration(t *testing.T) {
 	d := emptyDatabase(t)
 	_, _, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
@@ -118,7 +124,9 @@ func TestD7InterruptedMigration(t *testing.T) {
 
 // Migrating with the CREATE privilege but without INSERT leaves an empty version table. A later
 // migration with enough privileges repairs it.
-func TestD7MigrateAfterMissingPrivilege(t *testing.T) {
+//
+// Rules: D7
+func TestMigrate_AfterMissingPrivilege(t *testing.T) {
 	d := emptyDatabase(t)
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: createAccount(t, d.url, "GRANT CREATE, SELECT ON @.* TO %")})
 	require.ErrorContains(t, err, `see "Privileges" in docs/reference/mysql.md`)
@@ -136,7 +144,9 @@ func (d *database) tables(t testing.TB) []string {
 }
 
 // Another program's database is left untouched.
-func TestD7ForeignDatabase(t *testing.T) {
+//
+// Rules: D7
+func TestMigrate_ForeignDatabase(t *testing.T) {
 	d := emptyDatabase(t)
 	d.exec(t, "CREATE TABLE customer (id INT PRIMARY KEY)")
 	_, _, err := mysql.Migrate(t.Context(), d.config)
@@ -147,7 +157,7 @@ func TestD7ForeignDatabase(t *testing.T) {
 	require.ErrorContains(t, err, "another program")
 }
 
-func TestMigrateCreatesDatabase(t *testing.T) {
+func TestMigrate_CreatesDatabase(t *testing.T) {
 	d := emptyDatabase(t)
 	d.exec(t, "DROP DATABASE "+d.name)
 	_, to, err := mysql.Migrate(t.Context(), d.config)
@@ -157,7 +167,7 @@ func TestMigrateCreatesDatabase(t *testing.T) {
 }
 
 // Every table sets its engine and collation instead of inheriting server defaults.
-func TestTablesAreInnoDBAndComparedByBytes(t *testing.T) {
+func TestMigrate_TablesAreInnoDBAndComparedByBytes(t *testing.T) {
 	d := newDatabase(t, false)
 	want := "utf8mb4_nopad_bin"
 	if !strings.Contains(d.store.Capabilities().Version, "MariaDB") {
@@ -172,7 +182,7 @@ func TestTablesAreInnoDBAndComparedByBytes(t *testing.T) {
 		WHERE table_schema = ? AND table_name <> 'queuebox_version' AND collation_name <> ?`, d.name, want))
 }
 
-func TestErrorsOmitCredentials(t *testing.T) {
+func TestMigrate_ErrorsOmitCredentials(t *testing.T) {
 	u, err := url.Parse(testdb.MySQL(t))
 	require.NoError(t, err)
 	u.User = url.UserPassword("queue", "hunter2")

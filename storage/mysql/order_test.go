@@ -85,7 +85,9 @@ func claimedRefs(claimed []storage.Claimed) []storage.Ref {
 
 // A unique index ensures that an ordering key has at most one head, the message that can be claimed
 // next (O1).
-func TestO1TwoHeadsAreImpossible(t *testing.T) {
+//
+// Rules: O1
+func TestOrder_TwoHeadsAreImpossible(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "heads")
 	enqueue(t, d.store, q.ID, 2, withKey("a"))
@@ -99,7 +101,9 @@ func TestO1TwoHeadsAreImpossible(t *testing.T) {
 
 // Settling the head of an ordering key waits for an uncommitted enqueue with the same key. If that
 // enqueue commits, its message becomes the new head (O9).
-func TestO9SettleDuringOpenEnqueue(t *testing.T) {
+//
+// Rules: O9
+func TestOrder_SettleDuringOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -131,7 +135,9 @@ func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 }
 
 // A message enqueued while the head of its ordering key is being settled becomes the new head (O9).
-func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
+//
+// Rules: O9
+func TestOrder_EnqueueDuringOpenSettlement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "open")
 	enqueue(t, d.store, q.ID, 1, withKey("a"))
@@ -151,7 +157,7 @@ func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
 
 // SweepKeys can delete an unused ordering key between an enqueue's lookup of the key and its
 // attempt to lock it. The enqueue must then retry and recreate the key.
-func TestEnqueueRecreatesDeletedKey(t *testing.T) {
+func TestOrder_EnqueueRecreatesDeletedKey(t *testing.T) {
 	for _, idempotency := range []string{"", "once"} {
 		t.Run("idempotency key "+idempotency, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -181,7 +187,7 @@ func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 
 // If two transactions create the same ordering key, the second waits for the first. It then reuses
 // the row, or inserts the row itself if the first rolled back.
-func TestConcurrentKeyCreation(t *testing.T) {
+func TestOrder_ConcurrentKeyCreation(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -205,7 +211,7 @@ func TestConcurrentKeyCreation(t *testing.T) {
 
 // Settle, Cancel and Revoke must not keep an ordering key locked while they wait for a message's
 // row lock.
-func TestRowWaitDoesNotLockKey(t *testing.T) {
+func TestOrder_RowWaitDoesNotLockKey(t *testing.T) {
 	for _, how := range []string{"settle", "settle with a follow-up", "cancel", "revoke"} {
 		t.Run(how, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -245,7 +251,7 @@ func TestRowWaitDoesNotLockKey(t *testing.T) {
 
 // A settlement keeps waiting if its message's row lock passes from one transaction to another.
 // Giving up would cause the message to be processed again.
-func TestRowWaitSurvivesLockHandover(t *testing.T) {
+func TestOrder_RowWaitSurvivesLockHandover(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
 	ctx := context.WithoutCancel(t.Context())
@@ -279,7 +285,9 @@ func TestRowWaitSurvivesLockHandover(t *testing.T) {
 // Ordering keys are locked in a fixed order, regardless of their order in the request (D12).
 // Otherwise these operations would deadlock until they ran out of retries. The test allows a few
 // deadlocks, because InnoDB's uniqueness check on message_head also locks the next index entry.
-func TestD12NoDeadlockInAnyOrder(t *testing.T) {
+//
+// Rules: D12
+func TestOrder_NoDeadlockInAnyOrder(t *testing.T) {
 	const keys, rounds = 40, 20
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "deadlock")

@@ -40,7 +40,9 @@ func isCommit(st proxy.Statement) bool { return strings.HasPrefix(st.SQL, "COMMI
 
 // If the response to COMMIT is lost, the store returns ErrOutcomeUnknown and does not retry. The
 // caller learns whether the commit happened by repeating its request (D8).
-func TestD8LostCommitResponseIsUnknown(t *testing.T) {
+//
+// Rules: D8
+func TestOutcome_LostCommitResponseIsUnknown(t *testing.T) {
 	d := newDatabase(t, false)
 	for _, c := range []struct {
 		name string
@@ -75,7 +77,9 @@ func TestD8LostCommitResponseIsUnknown(t *testing.T) {
 }
 
 // A connection lost before COMMIT proves a rollback, so the transaction is retried (D8, D2).
-func TestD8DisconnectBeforeCommitIsRetried(t *testing.T) {
+//
+// Rules: D8
+func TestOutcome_DisconnectBeforeCommitIsRetried(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "broken")
@@ -95,7 +99,9 @@ func TestD8DisconnectBeforeCommitIsRetried(t *testing.T) {
 
 // A read that loses its connection is retried. An unreachable database gives ErrUnavailable, not an
 // unknown outcome (D3, D8).
-func TestD3Unreachable(t *testing.T) {
+//
+// Rules: D3
+func TestOutcome_Unreachable(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "away")
@@ -114,7 +120,9 @@ func TestD3Unreachable(t *testing.T) {
 }
 
 // If the network silently drops packets, a call returns when its context ends (D3).
-func TestD3BlackHoleHonorsContext(t *testing.T) {
+//
+// Rules: D3
+func TestOutcome_BlackHoleHonorsContext(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "hole")
@@ -131,7 +139,9 @@ func TestD3BlackHoleHonorsContext(t *testing.T) {
 
 // A call whose context ends during COMMIT still succeeds if the database responds within
 // commitGrace (D8).
-func TestD8CancelDuringCommit(t *testing.T) {
+//
+// Rules: D8
+func TestOutcome_CancelDuringCommit(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "leaving")
@@ -152,7 +162,7 @@ func TestD8CancelDuringCommit(t *testing.T) {
 }
 
 // A call whose context ends during a lock wait returns and has no later effect.
-func TestCancelledCallHasNoEffect(t *testing.T) {
+func TestOutcome_CancelledCallHasNoEffect(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "leaving")
 	items := enqueue(t, d.store, q.ID, 1)
@@ -199,7 +209,9 @@ func (d *database) tries(t *testing.T) int {
 
 // The store must retry only the database errors that are safe to retry (D2). For the others, it
 // must return a storage error that shows whether the write could have committed (D8).
-func TestD2D8Failures(t *testing.T) {
+//
+// Rules: D2, D8
+func TestOutcome_Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")
 	one := func(key string) error {
@@ -259,7 +271,9 @@ func TestD2D8Failures(t *testing.T) {
 
 // After a failover, open connections may still point to the old, read-only server. The store
 // discards them so that it can reach the new primary (D3).
-func TestD3DiscardsReadOnlyConnections(t *testing.T) {
+//
+// Rules: D3
+func TestOutcome_DiscardsReadOnlyConnections(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "failover")
@@ -282,7 +296,9 @@ func TestD3DiscardsReadOnlyConnections(t *testing.T) {
 }
 
 // Killed sessions produce only ErrUnavailable or ErrOutcomeUnknown, and the store recovers.
-func TestD3D8KilledSessions(t *testing.T) {
+//
+// Rules: D3, D8
+func TestOutcome_KilledSessions(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "killed")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -321,7 +337,7 @@ func TestD3D8KilledSessions(t *testing.T) {
 	require.Eventually(t, func() bool { return d.store.Ready(t.Context()) == nil }, hangTimeout, pollEvery)
 }
 
-func TestLockTimeoutReturnsErrLocked(t *testing.T) {
+func TestOutcome_LockTimeoutReturnsErrLocked(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
 	end := d.lockIdempotencyKey(t, q.ID, "key")
@@ -332,7 +348,9 @@ func TestLockTimeoutReturnsErrLocked(t *testing.T) {
 }
 
 // The database ends the transaction of a replica that has gone silent, which frees its locks (W9).
-func TestW9SilentSessionLosesItsLocks(t *testing.T) {
+//
+// Rules: W9
+func TestOutcome_SilentSessionLosesItsLocks(t *testing.T) {
 	need.Slow(t, "waits for the session's timeout")
 	d := newDatabase(t, false)
 	s, _ := openProxied(t, d)

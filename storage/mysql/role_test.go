@@ -52,7 +52,9 @@ func createAccount(t *testing.T, raw string, statements ...string) string {
 func inDatabase(text, database string) string { return strings.ReplaceAll(text, "@", database) }
 
 // A replica needs only DML privileges if another account runs the migrations (D7).
-func TestD7LeastPrivilegeRole(t *testing.T) {
+//
+// Rules: D7
+func TestRole_LeastPrivilegeRole(t *testing.T) {
 	d := emptyDatabase(t)
 	noDDL := createAccount(t, d.url, grants)
 	u, err := url.Parse(noDDL)

@@ -47,7 +47,9 @@ func (r *roundTrips) of(call func()) []string {
 
 // Each operation must stay within a fixed number of database round trips. These operations send
 // COMMIT alone, so that its response cannot be confused with another statement's (D8).
-func TestD8RoundTripBudgets(t *testing.T) {
+//
+// Rules: D8
+func TestRoundTrip_Budgets(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	set := settings()
@@ -131,7 +133,7 @@ func TestD8RoundTripBudgets(t *testing.T) {
 }
 
 // A cycle with an idempotency key and a claim id takes nine round trips.
-func TestCycleRoundTrips(t *testing.T) {
+func TestRoundTrips_CycleRoundTrips(t *testing.T) {
 	s, p := openProxied(t, newDatabase(t, false))
 	q := queue(t, s, "cycle")
 	var trips roundTrips
@@ -156,7 +158,9 @@ func TestCycleRoundTrips(t *testing.T) {
 
 // A single message is inserted and committed in one query together with its idempotency key. If the
 // key cannot be inserted, the message must not be committed, either then or by a later query (E1).
-func TestE1FailedKeyInsertRollsBackMessage(t *testing.T) {
+//
+// Rules: E1
+func TestRoundTrips_FailedKeyInsertRollsBackMessage(t *testing.T) {
 	d := newDatabase(t, false)
 	s, _ := openProxied(t, d)
 	q := queue(t, s, "atomic")
@@ -170,7 +174,9 @@ func TestE1FailedKeyInsertRollsBackMessage(t *testing.T) {
 
 // Statements with very large arguments must be sent one per query. The driver prepares such
 // statements instead of inlining the arguments, and a multi-statement query cannot be prepared.
-func TestC13LargeStatementsAreSentSeparately_NoRace(t *testing.T) {
+//
+// Rules: C13
+func TestRoundTrips_LargeStatementsAreSentSeparately_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
@@ -195,7 +201,9 @@ func TestC13LargeStatementsAreSentSeparately_NoRace(t *testing.T) {
 
 // A large first statement is sent separately from START TRANSACTION but must still be part of the
 // transaction.
-func TestD1LargeFirstStatementIsTransactional_NoRace(t *testing.T) {
+//
+// Rules: D1
+func TestRoundTrips_LargeFirstStatementIsTransactional_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	d := newDatabase(t, false)
 	db, err := mysql.Pool(d.url)

@@ -15,7 +15,9 @@ import (
 )
 
 // Open's checks must recognize the values that a real server reports (D9).
-func TestD9RealServerSettings(t *testing.T) {
+//
+// Rules: D9
+func TestServer_RealServerSettings(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{"log_bin": "binlog"}})
 	c := mysql.Config{URL: p.URL("queuebox"), Migrate: true}
@@ -57,7 +59,9 @@ func TestD9RealServerSettings(t *testing.T) {
 
 // The store works even if the server's default session settings are unsuitable, because it
 // overrides them (D1).
-func TestD1OverridesServerDefaults(t *testing.T) {
+//
+// Rules: D1
+func TestServer_OverridesServerDefaults(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{
 		"transaction_isolation": "SERIALIZABLE", "sql_mode": "ANSI_QUOTES,PIPES_AS_CONCAT,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO", "default_time_zone": "+05:45",
@@ -85,7 +89,9 @@ func TestD1OverridesServerDefaults(t *testing.T) {
 }
 
 // A payload or result of MaxPayload bytes round-trips even if every byte needs escaping (E8, C13).
-func TestE8LargestPayload_NoRace(t *testing.T) {
+//
+// Rules: E8
+func TestServer_LargestPayload_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{}) // with the default max_allowed_packet
@@ -106,7 +112,9 @@ func TestE8LargestPayload_NoRace(t *testing.T) {
 }
 
 // A global statement timeout must not interrupt a settlement that is waiting for a lock (D1, S13).
-func TestD1S13IgnoresGlobalStatementTimeout(t *testing.T) {
+//
+// Rules: D1, S13
+func TestServer_IgnoresGlobalStatementTimeout(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{})
 	c := mysql.Config{URL: p.URL("queuebox"), Migrate: true}
@@ -134,7 +142,9 @@ func TestD1S13IgnoresGlobalStatementTimeout(t *testing.T) {
 }
 
 // A backup blocks commits for as long as it holds its lock, but no standby is missing.
-func TestD15SlowCommitIsNotAMissingStandby(t *testing.T) {
+//
+// Rules: D15
+func TestServer_SlowCommitIsNotAMissingStandby(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{"log_bin": "binlog"}})
 	p.Exec("SET GLOBAL rpl_semi_sync_master_enabled = ON")
@@ -168,7 +178,9 @@ func TestD15SlowCommitIsNotAMissingStandby(t *testing.T) {
 }
 
 // Messages and leases survive a database crash, and the store reconnects (D3, E10).
-func TestD3E10CrashRecovery(t *testing.T) {
+//
+// Rules: D3, E10
+func TestServer_CrashRecovery(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{})
 	s := open(t, mysql.Config{URL: p.URL("queuebox"), Migrate: true})
@@ -190,7 +202,7 @@ func TestD3E10CrashRecovery(t *testing.T) {
 
 // A payload that exceeds the packet size only when escaped is still accepted. A larger one fails
 // with an error that names max_allowed_packet.
-func TestMaxAllowedPacket_NoRace(t *testing.T) {
+func TestServer_MaxAllowedPacket_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{"max_allowed_packet": "16M", "innodb_log_file_size": "96M"}})

@@ -44,7 +44,8 @@ func ingestAndClaim(t *testing.T, s storage.Store, q storage.Queue) []storage.Cl
 	return claim(t, s, q.ID, 10, time.Minute)
 }
 
-func TestE12TriggersEnqueueAndSettle(t *testing.T) {
+// Rules: E12
+func TestSQLInterface_TriggersEnqueueAndSettle(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	for _, text := range ordersWithTrigger {
@@ -81,7 +82,9 @@ func TestE12TriggersEnqueueAndSettle(t *testing.T) {
 
 // With binlog_format MIXED, a standby would run the trigger again if the server logged the
 // application's statement, and would generate another reference.
-func TestE12StandbyHasSameReference(t *testing.T) {
+//
+// Rules: E12
+func TestSQLInterface_StandbyHasSameReference(t *testing.T) {
 	t.Parallel()
 	primary := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{"binlog_format": "MIXED"}})
 	standby := primary.StartStandby(dbserver.Replication{})
@@ -107,7 +110,8 @@ func TestE12StandbyHasSameReference(t *testing.T) {
 	require.Equal(t, read(primary), read(standby))
 }
 
-func TestE12EnqueueChecksOptions(t *testing.T) {
+// Rules: E12
+func TestSQLInterface_EnqueueChecksOptions(t *testing.T) {
 	d := newDatabase(t, false)
 	app := d.clientSessions(t).Begin(t, "READ COMMITTED")
 	defer app.Kill()
@@ -140,7 +144,8 @@ func TestE12EnqueueChecksOptions(t *testing.T) {
 	}
 }
 
-func TestE12ProceduresIgnoreSessionSettings(t *testing.T) {
+// Rules: E12
+func TestSQLInterface_ProceduresIgnoreSessionSettings(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	app := d.clientSessions(t).Begin(t, "READ COMMITTED")
@@ -169,7 +174,9 @@ func TestE12ProceduresIgnoreSessionSettings(t *testing.T) {
 
 // The documented grants are enough to call the interface from another database, and allow nothing
 // else.
-func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
+//
+// Rules: E12
+func TestSQLInterface_WorkerNeedsOnlyExecute(t *testing.T) {
 	page, err := os.ReadFile("../../docs/reference/sql.md")
 	require.NoError(t, err)
 	require.Contains(t, string(page), "GRANT EXECUTE ON queuebox.* TO worker")

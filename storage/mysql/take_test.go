@@ -17,7 +17,9 @@ import (
 
 // With the grant that docs/concepts/claim-forms.md lists, take returns the message's id and a token
 // that the API would accept.
-func TestCF2_TakeEncodesTheClaim(t *testing.T) {
+//
+// Rules: CF2
+func TestTake_EncodesTheClaim(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
@@ -55,7 +57,8 @@ func TestCF2_TakeEncodesTheClaim(t *testing.T) {
 	require.ElementsMatch(t, want, got)
 }
 
-func TestCF2_TakePrefersPriorityAmongDueMessages(t *testing.T) {
+// Rules: CF2
+func TestTake_PrefersPriorityAmongDueMessages(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
@@ -70,7 +73,9 @@ func TestCF2_TakePrefersPriorityAmongDueMessages(t *testing.T) {
 }
 
 // A member needs a new admission for each delivery.
-func TestCF2_G3_TakeLeavesTheExpiredLeaseOfAMember(t *testing.T) {
+//
+// Rules: CF2, G3
+func TestTake_LeavesTheExpiredLeaseOfAMember(t *testing.T) {
 	d := newDatabase(t, false)
 	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)

@@ -11,7 +11,9 @@ import (
 )
 
 // MariaDB imitates each engine with its option to report another version.
-func TestD23UnverifiedEnginesAreRefused(t *testing.T) {
+//
+// Rules: D23
+func TestUnverified_EnginesAreRefused(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{}})
 	c := mysql.Config{URL: p.CreateDatabase("queuebox"), AllowUnsafeDurability: true}

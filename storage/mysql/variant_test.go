@@ -19,14 +19,14 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-func TestVariantHasTheSettingsOfSQLServer(t *testing.T) {
+func TestVariant_HasTheSettingsOfSQLServer(t *testing.T) {
 	variant := withSQLServerBranches(*engine(Config{}, "queuebox"))
 	require.ElementsMatch(t, enginetest.SQLServerSettings(), enginetest.Settings(variant),
 		"make withSQLServerBranches take the same branches as SQL Server")
 }
 
 // SQL Server's preflight runs the same exercise, so it must reach every statement that SQL Server has.
-func TestVariantRunsEveryStatementOfThePreflight(t *testing.T) {
+func TestVariant_RunsEveryStatementOfThePreflight(t *testing.T) {
 	url := testdb.MySQL(t)
 	_, _, err := Migrate(t.Context(), Config{URL: url})
 	require.NoError(t, err)

@@ -57,7 +57,9 @@ func (p *planner) costs(t *testing.T, calls map[string][]string) map[string]int 
 
 // Statements that read finished messages must stay cheap as history grows (D16). After a year, they
 // may use at most 1.5 times the locks, buffers and session memory that they used on the first day.
-func TestD16YearOfHistory(t *testing.T) {
+//
+// Rules: D16
+func TestAging_YearOfHistory(t *testing.T) {
 	const day = 24 * time.Hour
 	// On a shared server, other tests' transactions could keep VACUUM from removing deleted rows.
 	pg := dbserver.StartPostgres(t, dbserver.Options{Settings: map[string]string{"autovacuum": "off"}})
@@ -107,7 +109,9 @@ func TestD16YearOfHistory(t *testing.T) {
 }
 
 // One Maintain call deletes all old claim replay records, however many there are (D16).
-func TestD16MaintainKeepsUp(t *testing.T) {
+//
+// Rules: D16
+func TestAging_MaintainKeepsUp(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, `INSERT INTO queuebox.claim_call (queue_id, claim_id, claim_time, worker_id, positions, tokens)
 		SELECT 1, gen_random_uuid(), now() - interval '2 hours', 'w', '{}', '{}' FROM generate_series(1, 11000)`)

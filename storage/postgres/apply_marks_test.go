@@ -11,7 +11,9 @@ import (
 )
 
 // A locked ordering key delays only the settlement marks of its own messages (E12).
-func TestE12FinishSkipsLockedKey(t *testing.T) {
+//
+// Rules: E12
+func TestApplyMarks_FinishSkipsLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	enqueue(t, d.store, q.ID, 3, withKey("a", "b", ""))

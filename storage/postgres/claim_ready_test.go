@@ -11,7 +11,9 @@ import (
 )
 
 // Claims stay correct when claim_ready is tried first but does not apply (C9, C12, C13).
-func TestC9FastClaimFallsBack(t *testing.T) {
+//
+// Rules: C9
+func TestClaimReady_FastClaimFallsBack(t *testing.T) {
 	d := newDatabase(t, false)
 	s := d.store
 	// begin enqueues eight messages and claims one through claim_ready.
@@ -71,7 +73,9 @@ func TestC9FastClaimFallsBack(t *testing.T) {
 
 // claim_ready leases the delayed messages that are due, in claim order, if it can lease them all
 // (C9). Otherwise it changes nothing.
-func TestC9FastClaimLeasesDueMessages(t *testing.T) {
+//
+// Rules: C9
+func TestClaimReady_FastClaimLeasesDueMessages(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	d.setClock(t, now)
@@ -99,7 +103,9 @@ func TestC9FastClaimLeasesDueMessages(t *testing.T) {
 }
 
 // claim_ready skips the rows that another transaction has locked, and no others (C19, C1).
-func TestC19FastClaimSkipsLockedRows(t *testing.T) {
+//
+// Rules: C19
+func TestClaimReady_FastClaimSkipsLockedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	refs := enqueue(t, d.store, q.ID, 10)
@@ -123,7 +129,9 @@ func TestC19FastClaimSkipsLockedRows(t *testing.T) {
 
 // Both claim statements report a due message that another claim has locked, because that claim may
 // move it to the ready set (C9).
-func TestC9ClaimReportsLockedDueMessage(t *testing.T) {
+//
+// Rules: C9
+func TestClaim_ReportsLockedDueMessage(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	d.setClock(t, now)
@@ -149,7 +157,9 @@ func TestC9ClaimReportsLockedDueMessage(t *testing.T) {
 
 // One statement serves several queues. Each keeps its own calls, cursors, limits and claim ids, and
 // a queue that needs "claim" does not affect the others (C1, C13, C14).
-func TestC14ClaimsOnSeveralQueuesShareAStatement(t *testing.T) {
+//
+// Rules: C14
+func TestClaimReady_ClaimsOnSeveralQueuesShareAStatement(t *testing.T) {
 	d := newDatabase(t, false)
 	s := d.store
 	messages := map[int64][]storage.Ref{}
@@ -207,7 +217,9 @@ func TestC14ClaimsOnSeveralQueuesShareAStatement(t *testing.T) {
 
 // A queue whose messages exceed its share of a shared statement's bytes is left to "claim". The
 // limit does not apply to a claim that runs alone.
-func TestC13SharedStatementLimitsBytes(t *testing.T) {
+//
+// Rules: C13
+func TestClaimReady_SharedStatementLimitsBytes(t *testing.T) {
 	d := newDatabase(t, false)
 	filled := func(name string, wireBytes int64) storage.ClaimParams {
 		q := queue(t, d.store, name)
@@ -228,7 +240,9 @@ func TestC13SharedStatementLimitsBytes(t *testing.T) {
 
 // While another replica is recording a claim id, a retry with that id must not fail the claims on
 // other queues that share its statement (C10, C14).
-func TestC14LockedClaimIDDoesNotFailOtherQueues(t *testing.T) {
+//
+// Rules: C14
+func TestClaimReady_LockedClaimIDDoesNotFailOtherQueues(t *testing.T) {
 	d := newDatabase(t, false)
 	filled := func(name string) storage.ClaimParams {
 		q := queue(t, d.store, name)

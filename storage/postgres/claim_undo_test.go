@@ -17,7 +17,9 @@ import (
 
 // If a claim replay in a batch fails, the messages claimed for the other claim calls are
 // reported, so that the caller can unclaim them (C10).
-func TestC10PartialFailureReportsItsClaims(t *testing.T) {
+//
+// Rules: C10
+func TestClaimUndo_PartialFailureReportsItsClaims(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "halfway")
@@ -60,7 +62,9 @@ func TestC10PartialFailureReportsItsClaims(t *testing.T) {
 }
 
 // A worker can repeat a claim id at will, so a replay must not take a reserved connection.
-func TestA15ReplayPassesTheGate(t *testing.T) {
+//
+// Rules: A15
+func TestClaimUndo_ReplayPassesTheGate(t *testing.T) {
 	s := newDatabase(t, false).store
 	q := queue(t, s, "replayed")
 	enqueue(t, s, q.ID, 1)
@@ -78,7 +82,9 @@ func TestA15ReplayPassesTheGate(t *testing.T) {
 }
 
 // A claim whose response is lost may still be committing. Behind a pooler, nothing cancels it.
-func TestC20FindUnconfirmedWaitsForTheCommit(t *testing.T) {
+//
+// Rules: C20
+func TestClaimUndo_FindUnconfirmedWaitsForTheCommit(t *testing.T) {
 	pg := dbserver.StartPostgres(t, dbserver.Options{})
 	q := queue(t, open(t, postgres.Config{URL: pg.URL("postgres"), Migrate: true}), "q")
 	s := open(t, postgres.Config{URL: dbserver.StartPgBouncer(t, pg.URL("postgres"), dbserver.Options{}).URL()})

@@ -113,7 +113,9 @@ func literal(s string) string { return "'" + s + "'" }
 
 // Client transaction statements use index lookups under both the store's and the default planner
 // settings, and the server's scans skip processed rows (C12, E12).
-func TestE12Plans(t *testing.T) {
+//
+// Rules: E12
+func TestClientTx_Plans(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plans")
 	d.fill(t, q.ID, 20000, leasedShape)
@@ -228,7 +230,9 @@ func TestE12Plans(t *testing.T) {
 }
 
 // A locked incoming row must not be overtaken by a later row with the same ordering key (O5).
-func TestE12LockedRowKeepsKeyOrder(t *testing.T) {
+//
+// Rules: E12
+func TestClientTx_LockedRowKeepsKeyOrder(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	for _, payload := range []string{"first", "second"} {
@@ -248,7 +252,9 @@ func TestE12LockedRowKeepsKeyOrder(t *testing.T) {
 }
 
 // A row that the database rejects is refused once and blocks no other row (E15).
-func TestE15InvalidRowDoesNotBlockIngest(t *testing.T) {
+//
+// Rules: E15
+func TestClientTx_InvalidRowDoesNotBlockIngest(t *testing.T) {
 	d := newDatabase(t, false)
 	queue(t, d.store, "well")
 	d.exec(t, "ALTER TABLE queuebox.message ADD CHECK (payload <> 'bad')")
@@ -272,7 +278,9 @@ func TestE15InvalidRowDoesNotBlockIngest(t *testing.T) {
 
 // A locked ordering key delays only its own messages, even if they fill several pages, and the rest of
 // a batch stays together (E12).
-func TestE12IngestPassesLockedKey(t *testing.T) {
+//
+// Rules: E12
+func TestClientTx_IngestPassesLockedKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	enqueue(t, d.store, q.ID, 1, withKey("held"))
@@ -301,7 +309,9 @@ func TestE12IngestPassesLockedKey(t *testing.T) {
 
 // Settling a message in a client transaction changes no indexed column, so PostgreSQL can use a
 // heap-only tuple (HOT) update (E12).
-func TestE12MarkStaysHOT(t *testing.T) {
+//
+// Rules: E12
+func TestClientTx_MarkStaysHOT(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "hot")
 	enqueue(t, d.store, q.ID, 300)

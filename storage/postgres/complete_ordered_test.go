@@ -11,7 +11,9 @@ import (
 
 // If an ordering key's next message is locked, a completion neither waits for it nor promotes a
 // later one. SweepKeys promotes the message afterward (O5, O9).
-func TestO5PromotionStopsAtLockedMessage(t *testing.T) {
+//
+// Rules: O5
+func TestCompleteOrdered_PromotionStopsAtLockedMessage(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
 	refs := refsOf(enqueue(t, d.store, q.ID, 3, withKey("a")))
@@ -34,7 +36,9 @@ func TestO5PromotionStopsAtLockedMessage(t *testing.T) {
 
 // A completion promotes the next message unless an earlier dead message still blocks the ordering
 // key (O7).
-func TestO7CompletionOnBlockedKey(t *testing.T) {
+//
+// Rules: O7
+func TestCompleteOrdered_CompletionOnBlockedKey(t *testing.T) {
 	for _, c := range []struct {
 		name      string
 		mode      storage.OrderingMode

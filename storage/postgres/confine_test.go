@@ -19,7 +19,8 @@ func confinement(t *testing.T) string {
 	return strings.ReplaceAll(recipe, "billing_app", "%")
 }
 
-func TestE12RecipeConfinesARoleToItsQueues(t *testing.T) {
+// Rules: E12
+func TestConfine_RecipeConfinesARoleToItsQueues(t *testing.T) {
 	d, ctx := newDatabase(t, false), t.Context()
 	own, other := queue(t, d.store, "invoices"), queue(t, d.store, "orders")
 	conn := connectAs(t, d.role(t, confinement(t)+"CREATE SCHEMA evil AUTHORIZATION %;"))

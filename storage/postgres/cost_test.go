@@ -43,7 +43,7 @@ func (c counter) measure(t *testing.T, f func()) (statements int, wal int) {
 
 // Without ordering or idempotency keys, an enqueue, claim, renewal or completion runs one
 // statement. A claim with a claim id runs two.
-func TestStatementsPerOperation(t *testing.T) {
+func TestCost_StatementsPerOperation(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
 	q := queue(t, d.store, "count")
@@ -102,7 +102,7 @@ func TestStatementsPerOperation(t *testing.T) {
 }
 
 // Claims and renewals must be heap-only tuple (HOT) updates, which add no index entries.
-func TestClaimsAndRenewalsStayHOT(t *testing.T) {
+func TestCost_ClaimsAndRenewalsStayHOT(t *testing.T) {
 	const rows = 2000
 	d := newDatabase(t, false)
 	// Renewals reuse the space of pruned row versions. An autovacuum snapshot would prevent pruning.
@@ -155,7 +155,9 @@ func TestClaimsAndRenewalsStayHOT(t *testing.T) {
 }
 
 // An empty claim must not be assigned a transaction id (C11).
-func TestC11EmptyClaimHasNoTransactionID(t *testing.T) {
+//
+// Rules: C11
+func TestCost_EmptyClaimHasNoTransactionID(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "nothing")
 	d.fill(t, q.ID, 10, delayedShape)
@@ -178,7 +180,7 @@ func TestC11EmptyClaimHasNoTransactionID(t *testing.T) {
 
 // The work of a batched statement must be linear in the batch size. With hash and merge joins
 // disabled, joining two batch-sized row sets would be quadratic.
-func TestBatchedStatementsAreLinear(t *testing.T) {
+func TestCost_BatchedStatementsAreLinear(t *testing.T) {
 	const n = 500
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "linear")
@@ -227,14 +229,17 @@ func TestBatchedStatementsAreLinear(t *testing.T) {
 	check("complete_ordered", ids, positions, tokens, "true")
 }
 
-func TestD18ReadyRunsOneStatement(t *testing.T) {
+// Rules: D18
+func TestCost_ReadyRunsOneStatement(t *testing.T) {
 	d := newDatabase(t, false)
 	n, _ := newCounter(t, d).measure(t, func() { require.NoError(t, d.store.Ready(t.Context())) })
 	require.Equal(t, 1, n)
 }
 
 // The sweep's one statement tells whether SweepKeys, Ingest and ApplyMarks have anything to read.
-func TestD18SweepReportsOtherJobsWithoutWork(t *testing.T) {
+//
+// Rules: D18
+func TestCost_SweepReportsOtherJobsWithoutWork(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
 	q := queue(t, d.store, "q")

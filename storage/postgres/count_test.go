@@ -10,7 +10,9 @@ import (
 )
 
 // The statements that count messages read only their limit, even if they were planned on empty tables.
-func TestL4CountPlans(t *testing.T) {
+//
+// Rules: L4
+func TestCount_Plans(t *testing.T) {
 	d := newDatabase(t, false)
 	q, other := queue(t, d.store, "count"), queue(t, d.store, "other")
 	p := newPlanner(t, d)

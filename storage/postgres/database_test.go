@@ -117,7 +117,9 @@ func runSmokeTest(t *testing.T, s storage.Store, name string) int {
 }
 
 // The store works regardless of the role's default settings (D1, C5).
-func TestD1RoleDefaultsDoNotMatter(t *testing.T) {
+//
+// Rules: D1
+func TestDatabase_RoleDefaultsDoNotMatter(t *testing.T) {
 	d := newDatabase(t, false)
 	u := d.role(t, grants+`
 		ALTER ROLE % SET default_transaction_isolation = 'serializable';
@@ -159,7 +161,7 @@ func TestD1RoleDefaultsDoNotMatter(t *testing.T) {
 }
 
 // A replica works without DDL privileges.
-func TestLeastPrivilegeRole(t *testing.T) {
+func TestDatabase_LeastPrivilegeRole(t *testing.T) {
 	d := newDatabase(t, false)
 	s := open(t, postgres.Config{URL: d.role(t, grants)})
 	smokeTest(t, s, "restricted")
@@ -168,7 +170,9 @@ func TestLeastPrivilegeRole(t *testing.T) {
 }
 
 // The schema version is checked at Open and while running (D7).
-func TestD7SchemaVersion(t *testing.T) {
+//
+// Rules: D7
+func TestDatabase_SchemaVersion(t *testing.T) {
 	u := testdb.Postgres(t)
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: u})
 	require.ErrorIs(t, err, storage.ErrSchema, "no schema")
@@ -217,7 +221,9 @@ func TestConcurrentMigrations(t *testing.T) {
 }
 
 // Open rejects an unsafe durability setting and names it (D9).
-func TestD9UnsafeDurability(t *testing.T) {
+//
+// Rules: D9
+func TestDatabase_UnsafeDurability(t *testing.T) {
 	d := newDatabase(t, false)
 	u := d.role(t, grants+"ALTER ROLE % SET synchronous_commit = 'off'")
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: u})
@@ -229,7 +235,7 @@ func TestD9UnsafeDurability(t *testing.T) {
 	require.Contains(t, d.store.Capabilities().Durability, "durable")
 }
 
-func TestErrorsOmitCredentials(t *testing.T) {
+func TestDatabase_ErrorsOmitCredentials(t *testing.T) {
 	for _, u := range []string{
 		"postgres://queue:hunter2@127.0.0.1:1/none", // nothing listens on port 1
 		"postgres://queue:hunter2@127.0.0.1:port/none",
@@ -257,7 +263,9 @@ func openProxied(t *testing.T, d *database) (*postgres.Store, *proxy.Proxy) {
 
 // If the database's response is lost, Settle returns ErrOutcomeUnknown. A retry then reports that
 // the claim was already settled (D8).
-func TestD8LostResponseIsUnknown(t *testing.T) {
+//
+// Rules: D8
+func TestDatabase_LostResponseIsUnknown(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "unknown")
@@ -273,7 +281,9 @@ func TestD8LostResponseIsUnknown(t *testing.T) {
 
 // A read that loses its connection is retried. An unreachable database gives ErrUnavailable, not an
 // unknown outcome (D3, D8).
-func TestD3Unreachable(t *testing.T) {
+//
+// Rules: D3
+func TestDatabase_Unreachable(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	q := queue(t, s, "away")

@@ -19,7 +19,9 @@ import (
 
 // Concurrent enqueues must not deadlock on a mix of existing ordering keys, new keys and keys that
 // another enqueue is creating.
-func TestD12NoDeadlockOnKeyCreation(t *testing.T) {
+//
+// Rules: D12
+func TestDeadlock_NoDeadlockOnKeyCreation(t *testing.T) {
 	const servers, rounds, keys, batch = 6, 40, 60, 25
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "made")
@@ -62,7 +64,9 @@ func TestD12NoDeadlockOnKeyCreation(t *testing.T) {
 }
 
 // Two replicas must not deadlock while they create, use and delete the same ordering keys.
-func TestD12NoDeadlockUnderMixedLoad(t *testing.T) {
+//
+// Rules: D12
+func TestDeadlock_NoDeadlockUnderMixedLoad(t *testing.T) {
 	const rounds = 100
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")

@@ -55,7 +55,9 @@ func (x *index) read(p indexRange, limit int) (rows refSet, took time.Duration) 
 
 // Simulate random inserts, deletes and redrives on an index that keeps the entries of deleted rows.
 // Sweeps must see every live row within a minute, and their cost must stay bounded (C18).
-func TestC18EmptyRangesSimulation(t *testing.T) {
+//
+// Rules: C18
+func TestEmptyRanges_Simulation(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 18))
@@ -152,7 +154,9 @@ func TestC18EmptyRangesSimulation(t *testing.T) {
 
 // Sweeps must not skip the index range just below a newly seen position until rangeLag has passed,
 // because inserts in that range may be about to commit (C18, W7).
-func TestC18EmptyRangeExcludesRecentPositions(t *testing.T) {
+//
+// Rules: C18
+func TestEmptyRange_ExcludesRecentPositions(t *testing.T) {
 	s := newEmptyRanges()
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	observe := func(positions ...int64) {

@@ -41,7 +41,7 @@ func (l *logText) count(part string) int {
 }
 
 // Connection errors state their cause without exposing the driver's error text.
-func TestConnectErrorCauses(t *testing.T) {
+func TestErrors_ConnectErrorCauses(t *testing.T) {
 	dial := func(err error) error { return &net.OpError{Op: "dial", Net: "tcp", Err: err} }
 	for want, err := range map[string]error{
 		"connection refused":        dial(os.NewSyscallError("connect", syscall.ECONNREFUSED)),
@@ -66,7 +66,7 @@ func TestConnectErrorCauses(t *testing.T) {
 	require.NotContains(t, err.Error(), "hunter2")
 }
 
-func TestMissingPrivilegeErrorCitesDocs(t *testing.T) {
+func TestErrors_MissingPrivilegeErrorCitesDocs(t *testing.T) {
 	d := newDatabase(t, false)
 	u := d.role(t, "")
 	for _, migrate := range []bool{false, true} {
@@ -77,7 +77,7 @@ func TestMissingPrivilegeErrorCitesDocs(t *testing.T) {
 	}
 }
 
-func TestMissingSchemaDiffersFromWrongVersion(t *testing.T) {
+func TestErrors_MissingSchemaDiffersFromWrongVersion(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "INSERT INTO queuebox.queuebox_version VALUES (100, 'newer')")
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: d.url})
@@ -90,7 +90,9 @@ func TestMissingSchemaDiffersFromWrongVersion(t *testing.T) {
 }
 
 // A notification outage is logged when it starts and ends, with retries at debug level (W5).
-func TestW5NotificationOutageLogging(t *testing.T) {
+//
+// Rules: W5
+func TestErrors_NotificationOutageLogging(t *testing.T) {
 	d := newDatabase(t, false)
 	u, err := url.Parse(d.url)
 	require.NoError(t, err)

@@ -13,7 +13,9 @@ import (
 func inGroup(_ int, m *storage.NewMessage) { m.GroupKey = "tenant" }
 
 // Completing a member reads no other admitted member, and does not write the group's row (C12, G1).
-func TestC12G1MemberCostDoesNotGrowWithLimit(t *testing.T) {
+//
+// Rules: C12, G1
+func TestGroups_MemberCostDoesNotGrowWithLimit(t *testing.T) {
 	const samples = 20
 	cost := func(limit int32) float64 {
 		d := newDatabase(t, false)
@@ -44,7 +46,9 @@ func TestC12G1MemberCostDoesNotGrowWithLimit(t *testing.T) {
 
 // Each scan of members or callbacks keeps to its own index, even if the planner expects no rows
 // (C12).
-func TestC12MemberScansUseTheirIndexes(t *testing.T) {
+//
+// Rules: C12
+func TestGroups_MemberScansUseTheirIndexes(t *testing.T) {
 	d := newDatabase(t, false)
 	d.fill(t, queue(t, d.store, "drained").ID, 2000, pendingShape)
 	d.exec(t, "DELETE FROM queuebox.message")
@@ -78,7 +82,9 @@ func TestC12MemberScansUseTheirIndexes(t *testing.T) {
 
 // Members that start to wait before the point at which their group's scans begin are still
 // admitted, and in order (G2).
-func TestG2MembersBeforeTheScanBoundAreAdmitted(t *testing.T) {
+//
+// Rules: G2
+func TestGroups_MembersBeforeTheScanBoundAreAdmitted(t *testing.T) {
 	d := newDatabase(t, false)
 	q := d.limitedQueue(t, 100)
 	enqueue(t, d.store, q.ID, 100, inGroup)
@@ -104,7 +110,9 @@ func TestG2MembersBeforeTheScanBoundAreAdmitted(t *testing.T) {
 }
 
 // The scan of all keys corrects the number of admitted members, in either direction (G1).
-func TestG1ScanRepairsTheAdmittedCount(t *testing.T) {
+//
+// Rules: G1
+func TestGroups_ScanRepairsTheAdmittedCount(t *testing.T) {
 	d := newDatabase(t, false)
 	q := d.limitedQueue(t, 2)
 	enqueue(t, d.store, q.ID, 5, inGroup)
@@ -119,7 +127,9 @@ func TestG1ScanRepairsTheAdmittedCount(t *testing.T) {
 
 // The completion of a message that has only an ordering key locks no group. Its successor still
 // gets a slot within the same call (G4, O5).
-func TestG4O5MemberFollowsMessageWithoutGroup(t *testing.T) {
+//
+// Rules: G4, O5
+func TestGroups_MemberFollowsMessageWithoutGroup(t *testing.T) {
 	d := newDatabase(t, false)
 	q := d.limitedQueue(t, 1)
 	enqueue(t, d.store, q.ID, 1, withKey("k"))
@@ -133,7 +143,9 @@ func TestG4O5MemberFollowsMessageWithoutGroup(t *testing.T) {
 
 // Every enqueue here changes a count. A long-running transaction keeps its earlier values, which
 // later enqueues must not read (C12).
-func TestC12OldSnapshotDoesNotSlowCounts(t *testing.T) {
+//
+// Rules: C12
+func TestGroups_OldSnapshotDoesNotSlowCounts(t *testing.T) {
 	const samples = 200
 	for name, kind := range map[string]func(storage.Queue, *storage.NewMessage){
 		"group": func(_ storage.Queue, m *storage.NewMessage) { m.GroupKey = "tenant" },
@@ -165,7 +177,9 @@ func TestC12OldSnapshotDoesNotSlowCounts(t *testing.T) {
 
 // A change of settings cannot wake a group whose first member has yet to commit. That member must
 // not depend on the scan of all keys (G5, G7).
-func TestG7ResumptionOverlapsTheFirstMember(t *testing.T) {
+//
+// Rules: G7
+func TestGroups_ResumptionOverlapsTheFirstMember(t *testing.T) {
 	d := newDatabase(t, false)
 	q := d.limitedQueue(t, 1)
 	d.exec(t, `UPDATE queuebox.queue SET group_overrides = '{"tenant": {"paused": true}}'`)
@@ -179,7 +193,9 @@ func TestG7ResumptionOverlapsTheFirstMember(t *testing.T) {
 
 // An enqueue reads its groups before it knows its members' ready times. A member that precedes the
 // bound of the scan is still admitted (G1).
-func TestG1NewMemberBeforeTheScanBoundIsAdmitted(t *testing.T) {
+//
+// Rules: G1
+func TestGroups_NewMemberBeforeTheScanBoundIsAdmitted(t *testing.T) {
 	d := newDatabase(t, false)
 	q := d.limitedQueue(t, 2)
 	enqueue(t, d.store, q.ID, 1, inGroup)
@@ -189,7 +205,9 @@ func TestG1NewMemberBeforeTheScanBoundIsAdmitted(t *testing.T) {
 }
 
 // The tables of groups and batches are often tiny when a statement is planned, and grow later (C12).
-func TestC12CountsAreLookedUpInTinyTables(t *testing.T) {
+//
+// Rules: C12
+func TestGroups_CountsAreLookedUpInTinyTables(t *testing.T) {
 	d := newDatabase(t, false)
 	q := d.limitedQueue(t, 1)
 	enqueue(t, d.store, q.ID, 1, inGroup, func(_ int, m *storage.NewMessage) {

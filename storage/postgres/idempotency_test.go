@@ -17,7 +17,9 @@ import (
 
 // When concurrent enqueues reuse an expired idempotency key, exactly one inserts a message. The
 // others wait for the key's lock and must then see the new message (E2, E5).
-func TestE2E5ConcurrentReuseOfExpiredKey(t *testing.T) {
+//
+// Rules: E2, E5
+func TestIdempotency_ConcurrentReuseOfExpiredKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "takeover")
 	message := storage.NewMessage{
@@ -64,7 +66,7 @@ func TestE2E5ConcurrentReuseOfExpiredKey(t *testing.T) {
 }
 
 // An enqueue whose idempotency keys are all new takes one round trip. A duplicate takes three.
-func TestKeyedEnqueueRoundTrips(t *testing.T) {
+func TestIdempotency_KeyedEnqueueRoundTrips(t *testing.T) {
 	s, network := openProxied(t, newDatabase(t, false))
 	q := queue(t, s, "trips")
 	for _, orderingKey := range []string{"", "order"} {
@@ -89,7 +91,9 @@ func TestKeyedEnqueueRoundTrips(t *testing.T) {
 
 // A batch that is rejected for one idempotency key must not keep its other keys (E3, E9). This also
 // holds if the conflicting key is committed while the batch is inserting its keys.
-func TestE9RejectedBatchKeepsNoKeys(t *testing.T) {
+//
+// Rules: E9
+func TestIdempotency_RejectedBatchKeepsNoKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "race")
 	var p storage.EnqueueParams

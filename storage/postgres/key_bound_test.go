@@ -39,7 +39,9 @@ func (d *database) allBlocks(t *testing.T) float64 {
 
 // A long-running transaction keeps the index entries of finished messages. Claims and completions
 // must not read more as those accumulate for a key or a group (C12).
-func TestC12OldSnapshotDoesNotSlowKeyedMessages(t *testing.T) {
+//
+// Rules: C12
+func TestKeyBound_OldSnapshotDoesNotSlowKeyedMessages(t *testing.T) {
 	const completed, samples = 6000, 64
 	for name, kind := range keyKinds() {
 		t.Run(name, func(t *testing.T) {
@@ -81,7 +83,9 @@ func TestC12OldSnapshotDoesNotSlowKeyedMessages(t *testing.T) {
 }
 
 // A redriven message is delivered although its key's scans had moved past its position (O7, G3).
-func TestO7G3RedriveLowersTheScanBound(t *testing.T) {
+//
+// Rules: O7, G3
+func TestKeyBound_RedriveLowersTheScanBound(t *testing.T) {
 	for name, kind := range keyKinds() {
 		t.Run(name, func(t *testing.T) {
 			d := newDatabase(t, false)

@@ -14,7 +14,9 @@ import (
 
 // Enqueues and follow-ups must succeed while other sessions delete their unused ordering keys as
 // fast as possible.
-func TestO9EnqueueSurvivesKeyDeletion(t *testing.T) {
+//
+// Rules: O9
+func TestKeyDeletion_EnqueueSurvivesKeyDeletion(t *testing.T) {
 	d := newDatabase(t, true)
 	q, other := queue(t, d.store, "q"), queue(t, d.store, "other")
 	ctx, stop := context.WithCancel(t.Context())

@@ -30,7 +30,9 @@ func usageArgs(queueID int64) []string {
 }
 
 // The statements for queues with an in-flight or rate limit use index lookups (C12).
-func TestL1PlansArePinned(t *testing.T) {
+//
+// Rules: L1
+func TestLimit_PlansArePinned(t *testing.T) {
 	const rows, slots = 20000, 100
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "plans", slots, 1000)
@@ -79,7 +81,9 @@ func TestL1PlansArePinned(t *testing.T) {
 }
 
 // A claim on a queue with in-flight and rate limits runs four statements.
-func TestL1ClaimStatementCount(t *testing.T) {
+//
+// Rules: L1
+func TestLimit_ClaimStatementCount(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)
 	q := limitedQueue(t, d.store, "count", 10, 1000)
@@ -97,7 +101,9 @@ func TestL1ClaimStatementCount(t *testing.T) {
 }
 
 // Below its limits, a queue uses the fast statement unless that would lease nothing.
-func TestL1ClaimsBelowTheLimitUseTheFastStatement(t *testing.T) {
+//
+// Rules: L1
+func TestLimit_ClaimsBelowTheLimitUseTheFastStatement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "fast", 10, 0)
 	enqueue(t, d.store, q.ID, 20)
@@ -127,7 +133,9 @@ func TestL1ClaimsBelowTheLimitUseTheFastStatement(t *testing.T) {
 
 // Far below the limit, claims drop ended leases from the lease list only now and then. The leases
 // that remain must survive that, and Maintain.
-func TestL1LeaseListStaysShortAndComplete(t *testing.T) {
+//
+// Rules: L1
+func TestLimit_LeaseListStaysShortAndComplete(t *testing.T) {
 	const limit, batch, rounds = 100_000, 500, 10
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "list", limit, 0)
@@ -147,7 +155,9 @@ func TestL1LeaseListStaysShortAndComplete(t *testing.T) {
 }
 
 // A claim at the limit does not copy the lease list to drop a few entries.
-func TestL1FullQueueExtendsItsLeaseList(t *testing.T) {
+//
+// Rules: L1
+func TestLimit_FullQueueExtendsItsLeaseList(t *testing.T) {
 	const limit = 100
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "full", limit, 0)
@@ -164,7 +174,9 @@ func TestL1FullQueueExtendsItsLeaseList(t *testing.T) {
 
 // Obsolete row versions that a long-running transaction preserves must not slow down claims on a
 // queue with in-flight and rate limits.
-func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
+//
+// Rules: L1, L2
+func TestLimit_OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	need.Slow(t, "makes thousands of claims")
 	const rounds = 2000
 	d := newDatabase(t, false)

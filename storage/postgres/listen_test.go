@@ -65,7 +65,7 @@ func await[T any](t *testing.T, from <-chan T, what string) T {
 	}
 }
 
-func TestNotificationsReachOtherReplica(t *testing.T) {
+func TestListen_NotificationsReachOtherReplica(t *testing.T) {
 	d := newDatabase(t, false)
 	other := open(t, d.config)
 	l := listen(t, other)
@@ -101,7 +101,9 @@ func TestNotificationsReachOtherReplica(t *testing.T) {
 }
 
 // The listener detects a half-open connection (W5).
-func TestW5HalfOpenListenerReconnects(t *testing.T) {
+//
+// Rules: W5
+func TestListen_HalfOpenListenerReconnects(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)
 	l := listen(t, s)
@@ -114,7 +116,7 @@ func TestW5HalfOpenListenerReconnects(t *testing.T) {
 	require.EqualValues(t, 1, await(t, l.wakes, "after reconnecting"))
 }
 
-func TestListenNeedsASession(t *testing.T) {
+func TestListen_NeedsASession(t *testing.T) {
 	d := newDatabase(t, false)
 	s := open(t, postgres.Config{URL: d.url + "&pooler=transaction"})
 	require.False(t, s.Capabilities().Notifications)

@@ -16,7 +16,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-func TestW5HalfOpenListenerFailsWithinOneSecond(t *testing.T) {
+// Rules: W5
+func TestListenTimeout_HalfOpenListenerFailsWithinOneSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer func() { _ = server.Close() }()

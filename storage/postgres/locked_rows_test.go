@@ -17,7 +17,9 @@ import (
 
 // A concurrent claim can briefly lock hundreds of leased rows. Settlements and renewals of those
 // rows must be retried as a batch, not one by one (S7, R1).
-func TestS7LockedRowsAreRetriedAsBatch(t *testing.T) {
+//
+// Rules: S7
+func TestLockedRows_AreRetriedAsBatch(t *testing.T) {
 	const n = 300
 	for _, what := range []string{"complete", "retry", "renew"} {
 		t.Run(what, func(t *testing.T) {

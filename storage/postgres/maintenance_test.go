@@ -44,7 +44,9 @@ func retainAll(t testing.TB, s storage.Store) (sum storage.RetainResult) {
 const expiredShape = "0, 1, now() - interval '1 hour', now() - interval '1 minute', gen_random_uuid(), 0"
 
 // The sweep reads no message that is not due, and a correction reads only its page (C18, D20).
-func TestC18SweepReadsOnlyWhatIsDue(t *testing.T) {
+//
+// Rules: C18
+func TestMaintenance_SweepReadsOnlyWhatIsDue(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plan")
 	d.fill(t, q.ID, 10000, pendingShape)
@@ -67,7 +69,9 @@ func TestC18SweepReadsOnlyWhatIsDue(t *testing.T) {
 
 // The sweep skips a locked row, dead-letters the other messages in several statements and handles
 // the skipped row on the next run (C18).
-func TestC18SweepSkipsLockedRow(t *testing.T) {
+//
+// Rules: C18
+func TestMaintenance_SweepSkipsLockedRow(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")
 	d.fill(t, q.ID, 1200, expiredShape)
@@ -95,7 +99,9 @@ func keyedMessage(queueID int64, key string) storage.EnqueueParams {
 }
 
 // Retention skips a message whose row or idempotency key is locked, and deletes both later (D6, E5).
-func TestD6RetentionSkipsLockedRows(t *testing.T) {
+//
+// Rules: D6
+func TestMaintenance_RetentionSkipsLockedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
 	for _, key := range []string{"locked key", "locked row", "free"} {
@@ -114,7 +120,9 @@ func TestD6RetentionSkipsLockedRows(t *testing.T) {
 }
 
 // Each statement stops at its byte limit, and the next one continues with the remaining rows (D6).
-func TestD6RetentionLimitsBytes(t *testing.T) {
+//
+// Rules: D6
+func TestMaintenance_RetentionLimitsBytes(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "large")
 	enqueue(t, d.store, q.ID, 5)
@@ -130,7 +138,9 @@ func TestD6RetentionLimitsBytes(t *testing.T) {
 }
 
 // Retention uses indexes, whether its statements were planned on empty or on full tables (D6).
-func TestD6RetentionPlans(t *testing.T) {
+//
+// Rules: D6
+func TestMaintenance_RetentionPlans(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plans")
 	check := func() {

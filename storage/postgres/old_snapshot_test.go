@@ -67,7 +67,9 @@ const resetStats = "SELECT pg_stat_statements_reset(0, (SELECT oid FROM pg_datab
 
 // A long-running transaction keeps deleted messages in the indexes. The cost of a sweep must not
 // grow with their number, and a message that it misses for that reason waits 30 seconds (C12, C18).
-func TestC12C18OldSnapshotDoesNotSlowSweep(t *testing.T) {
+//
+// Rules: C12, C18
+func TestOldSnapshot_DoesNotSlowSweep(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
 	q := queue(t, d.store, "held")
@@ -97,7 +99,9 @@ func TestC12C18OldSnapshotDoesNotSlowSweep(t *testing.T) {
 
 // A long-running transaction keeps deleted messages in the indexes. SweepKeys, enqueues and
 // settlements must not slow down as those messages accumulate for an ordering key (C12, O9).
-func TestC12O9OldSnapshotDoesNotSlowKeys(t *testing.T) {
+//
+// Rules: C12, O9
+func TestOldSnapshot_DoesNotSlowKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
 	q := queue(t, d.store, "held")

@@ -10,7 +10,9 @@ import (
 )
 
 // CheckClaims, Explain and Revoke use index lookups regardless of table statistics (C12).
-func TestC12OperatorsPlansArePinned(t *testing.T) {
+//
+// Rules: C12
+func TestOperatorPlan_OperatorsPlansArePinned(t *testing.T) {
 	const rows = 5000
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plans")
@@ -64,7 +66,7 @@ func TestC12OperatorsPlansArePinned(t *testing.T) {
 }
 
 // ListMessages does not scan a table that has no message in the requested states.
-func TestListMessagesSkipsTables(t *testing.T) {
+func TestOperatorPlan_ListMessagesSkipsTables(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "plans")
 	d.fill(t, q.ID, 5000, pendingShape)

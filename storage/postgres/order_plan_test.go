@@ -40,7 +40,9 @@ func serial(n int) string {
 
 // Statements that run while an ordering key is locked stay cheap for a key with 200,000 messages,
 // regardless of table statistics (C12, O8).
-func TestC12OrderedPlansArePinned(t *testing.T) {
+//
+// Rules: C12
+func TestOrderPlan_OrderedPlansArePinned(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	const followers, batch = 200000, 50
 	tables := "queuebox.message, queuebox.ordering_key, queuebox.dead, queuebox.settlement, queuebox.completed, queuebox.queue"
@@ -154,7 +156,9 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 }
 
 // An ordering key with 200,000 messages does not slow down other keys (O8).
-func TestO8LargeKeyDoesNotSlowOthers(t *testing.T) {
+//
+// Rules: O8
+func TestOrderPlan_LargeKeyDoesNotSlowOthers(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)
 	c := newCounter(t, d)

@@ -98,7 +98,9 @@ func (d *database) simulateRedrive(t testing.TB, queueID int64, key string, posi
 
 // If an earlier message of an ordering key is redriven while an uncommitted claim holds the key's
 // head, the earlier message must not be delivered until that claim ends (O2).
-func TestO2EarlierMessageDuringOpenClaim(t *testing.T) {
+//
+// Rules: O2
+func TestOrderRace_EarlierMessageDuringOpenClaim(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -134,7 +136,9 @@ func TestO2EarlierMessageDuringOpenClaim(t *testing.T) {
 
 // A claim statement must not lease a message that was parked after the statement started but before
 // it locked the row (O2).
-func TestO2ClaimRechecksUnderLock(t *testing.T) {
+//
+// Rules: O2
+func TestOrderRace_ClaimRechecksUnderLock(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "again")
 	// Replace the clock function with one that waits for an advisory lock. This pauses the claim
@@ -169,7 +173,9 @@ func TestO2ClaimRechecksUnderLock(t *testing.T) {
 
 // Settling a head waits for an uncommitted enqueue on the same ordering key, and promotes the new
 // message if that enqueue commits (O9).
-func TestO9SettleDuringOpenEnqueue(t *testing.T) {
+//
+// Rules: O9
+func TestOrderRace_SettleDuringOpenEnqueue(t *testing.T) {
 	for _, end := range []string{"COMMIT", "ROLLBACK"} {
 		t.Run(end, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -200,7 +206,9 @@ func TestO9SettleDuringOpenEnqueue(t *testing.T) {
 }
 
 // A message enqueued during the settlement of its ordering key's head becomes the new head (O9).
-func TestO9EnqueueDuringOpenSettlement(t *testing.T) {
+//
+// Rules: O9
+func TestOrderRace_EnqueueDuringOpenSettlement(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "open")
 	enqueue(t, d.store, q.ID, 1, withKey("a"))
@@ -232,7 +240,7 @@ func (s *session) enqueueByHand(t testing.TB, queueID int64, key string) {
 
 // If SweepKeys deletes an idle ordering key after an enqueue has found it but before it is locked,
 // the enqueue retries and recreates the key.
-func TestEnqueueRecreatesDeletedKey(t *testing.T) {
+func TestOrderRace_EnqueueRecreatesDeletedKey(t *testing.T) {
 	for _, idempotency := range []string{"", "once"} {
 		t.Run("idempotency key "+idempotency, func(t *testing.T) {
 			d := newDatabase(t, false)
@@ -271,7 +279,7 @@ func TestEnqueueRecreatesDeletedKey(t *testing.T) {
 }
 
 // Settle must not keep an ordering key locked while it waits for a locked message row.
-func TestRowWaitDoesNotLockKey(t *testing.T) {
+func TestOrderRace_RowWaitDoesNotLockKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
 	enqueue(t, d.store, q.ID, 2, withKey("a"))
@@ -296,7 +304,7 @@ func TestRowWaitDoesNotLockKey(t *testing.T) {
 
 // A settlement keeps waiting if a second transaction takes the row lock after the first. Giving up
 // would make the worker repeat its work.
-func TestRowWaitSurvivesLockHandover(t *testing.T) {
+func TestOrderRace_RowWaitSurvivesLockHandover(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "wait")
 	hasWaiters := func(n int) bool {
@@ -338,7 +346,9 @@ func TestRowWaitSurvivesLockHandover(t *testing.T) {
 }
 
 // Ordering keys are locked in a fixed order regardless of request order (D12).
-func TestD12NoDeadlockInAnyOrder(t *testing.T) {
+//
+// Rules: D12
+func TestOrderRace_NoDeadlockInAnyOrder(t *testing.T) {
 	const keys, rounds = 40, 40
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "deadlock")
@@ -403,7 +413,9 @@ func TestD12NoDeadlockInAnyOrder(t *testing.T) {
 // An ordering key is deleted and recreated while an enqueue waits for an idempotency key. The
 // enqueue must lock the recreated ordering key and then allocate a new position for its message
 // (O1, O5).
-func TestO5KeyRecreatedDuringEnqueue(t *testing.T) {
+//
+// Rules: O5
+func TestOrderRace_KeyRecreatedDuringEnqueue(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "came back")
 	d.lines(t, `INSERT INTO queuebox.ordering_key (queue_id, name) VALUES ($1, 'a') RETURNING name`, q.ID)

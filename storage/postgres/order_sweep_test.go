@@ -10,7 +10,7 @@ import (
 )
 
 // The sweep skips the messages of a locked ordering key and handles them on the next run.
-func TestSweepSkipsLockedKeys(t *testing.T) {
+func TestOrderSweep_SweepSkipsLockedKeys(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	d.setClock(t, now)

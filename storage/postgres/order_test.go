@@ -31,7 +31,9 @@ func claimedRefs(claimed []storage.Claimed) []storage.Ref {
 }
 
 // One batch can mix idempotency keys and ordering keys.
-func TestO5MixedKeyKinds(t *testing.T) {
+//
+// Rules: O5
+func TestOrder_MixedKeyKinds(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "both")
 	send := func() []storage.Enqueued {
@@ -59,7 +61,7 @@ func TestO5MixedKeyKinds(t *testing.T) {
 }
 
 // An enqueue that names a missing queue creates no messages or ordering keys (E9).
-func TestFailedEnqueueCreatesNoKey(t *testing.T) {
+func TestOrder_FailedEnqueueCreatesNoKey(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "there")
 	before := d.dump(t)

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestD8_D22_FullWALDoesNotProveRollback(t *testing.T) {
+// Rules: D8, D22
+func TestPanic_FullWALDoesNotProveRollback(t *testing.T) {
 	err := classify("enqueue", &pgconn.PgError{SeverityUnlocalized: "PANIC", Code: codeDiskFull}, true)
 	require.ErrorIs(t, err, storage.ErrOutcomeUnknown)
 	require.ErrorIs(t, err, storage.ErrDiskFull)

@@ -15,7 +15,7 @@ import (
 
 // However a message arrives and ends, a large payload is stored once, can be read in every state,
 // and is deleted with its message.
-func TestLargePayloadIsStoredOnce(t *testing.T) {
+func TestPayload_LargePayloadIsStoredOnce(t *testing.T) {
 	d := newDatabase(t, false)
 	s, ctx := d.store, t.Context()
 	payloads := [][]byte{bytes.Repeat([]byte("a"), 513), bytes.Repeat([]byte("b"), 512), bytes.Repeat([]byte("c"), 20_000), {}}
@@ -92,7 +92,7 @@ func TestLargePayloadIsStoredOnce(t *testing.T) {
 
 // A replica that has not noticed a queue's deletion can still read its live messages (I3). They
 // must not lose their payloads meanwhile.
-func TestClearingQueueKeepsPayloadsOfRemainingMessages(t *testing.T) {
+func TestPayload_ClearingQueueKeepsPayloadsOfRemainingMessages(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "cleared")
 	enqueue(t, d.store, q.ID, 1)

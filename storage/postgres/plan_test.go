@@ -174,7 +174,9 @@ func (d *database) heldClaimArgs(t testing.TB, queueID int64, n int) (ids, posit
 }
 
 // Hot-path plans do not depend on table statistics (C12).
-func TestC12PlansArePinned(t *testing.T) {
+//
+// Rules: C12
+func TestPlans_ArePinned(t *testing.T) {
 	const rows, batch = 20000, 100
 	d := newDatabase(t, false)
 	// Disable autovacuum, whose snapshot would keep PostgreSQL from pruning the row versions left
@@ -285,7 +287,9 @@ func TestC12PlansArePinned(t *testing.T) {
 }
 
 // The cost of a claim does not grow with the number of delayed or leased messages (C12).
-func TestC12ClaimCost(t *testing.T) {
+//
+// Rules: C12
+func TestPlan_ClaimCost(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)
 	empty, delayed, leased := queue(t, d.store, "empty"), queue(t, d.store, "delayed"), queue(t, d.store, "leased")
@@ -324,7 +328,9 @@ func TestC12ClaimCost(t *testing.T) {
 
 // A claim among many due messages reads neither those that it leaves, nor the future messages of a
 // higher priority, nor the dead index entries before its cursor (C9, C12).
-func TestC12ClaimAmongDueMessagesReadsFewEntries(t *testing.T) {
+//
+// Rules: C12
+func TestPlan_ClaimAmongDueMessagesReadsFewEntries(t *testing.T) {
 	const rows = 5000
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "due")
@@ -352,7 +358,9 @@ func TestC12ClaimAmongDueMessagesReadsFewEntries(t *testing.T) {
 
 // An old snapshot can leave a drained queue with large indexes and statistics that report no rows.
 // The planner then estimates that it is cheaper to sort the whole queue than to use message_ready.
-func TestC12PlansSurviveAnalyzeOfDrainedQueue(t *testing.T) {
+//
+// Rules: C12
+func TestPlans_SurviveAnalyzeOfDrainedQueue(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "drained")
 	d.fill(t, q.ID, 40000, pendingShape)
@@ -374,7 +382,9 @@ func TestC12PlansSurviveAnalyzeOfDrainedQueue(t *testing.T) {
 
 // After VACUUM of a drained table, the planner expects no rows even if a backlog builds up.
 // Statements must still look up each message instead of scanning the table.
-func TestC12LookupsSurviveVacuumOfDrainedQueue(t *testing.T) {
+//
+// Rules: C12
+func TestPlan_LookupsSurviveVacuumOfDrainedQueue(t *testing.T) {
 	d := newDatabase(t, false)
 	d.fill(t, queue(t, d.store, "drained").ID, 20000, pendingShape)
 	d.exec(t, "DELETE FROM queuebox.message")

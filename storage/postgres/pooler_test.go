@@ -47,7 +47,9 @@ func sessionState(t *testing.T, pooler string) []string {
 }
 
 // The pooler has a single database session, so its other clients see any state that the store leaves.
-func TestD14PoolerSessionStaysClean(t *testing.T) {
+//
+// Rules: D14
+func TestPooler_SessionStaysClean(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, `DO $$ BEGIN
 		EXECUTE format('ALTER DATABASE %1$I SET DateStyle = German; ALTER DATABASE %1$I SET bytea_output = escape', current_database());
@@ -73,7 +75,9 @@ func TestD14PoolerSessionStaysClean(t *testing.T) {
 
 // The store uses prepared statements on direct connections. It must stop when a pooler takes over
 // the database's address.
-func TestD14PoolerAppearsWhileRunning(t *testing.T) {
+//
+// Rules: D14
+func TestPooler_AppearsWhileRunning(t *testing.T) {
 	d := newDatabase(t, false)
 	pooler := dbserver.StartPgBouncer(t, d.url, dbserver.Options{Settings: map[string]string{"default_pool_size": "1"}})
 	endpoint, through := proxy.ForURL(t, d.url)
@@ -88,7 +92,8 @@ func TestD14PoolerAppearsWhileRunning(t *testing.T) {
 	require.Empty(t, sessionState(t, pooler.URL()))
 }
 
-func TestD14SessionPoolerCarriesNotificationsOnRequest(t *testing.T) {
+// Rules: D14
+func TestPooler_SessionPoolerCarriesNotificationsOnRequest(t *testing.T) {
 	s := open(t, postgres.Config{URL: pgbouncer(t, newDatabase(t, false), "session", "20") + "&pooler=session"})
 	l := listen(t, s)
 	require.True(t, await(t, l.ups, "up"))
@@ -97,7 +102,9 @@ func TestD14SessionPoolerCarriesNotificationsOnRequest(t *testing.T) {
 }
 
 // Calls share the open connections if the pooler allows fewer than the store would open.
-func TestD15PoolerLimits(t *testing.T) {
+//
+// Rules: D15
+func TestPooler_Limits(t *testing.T) {
 	d := newDatabase(t, false)
 	for name, settings := range map[string]map[string]string{
 		"sessions": {"pool_mode": "session", "default_pool_size": "2"},
@@ -123,7 +130,9 @@ func TestD15PoolerLimits(t *testing.T) {
 }
 
 // The store works behind a real pooler with more clients than server connections (W6).
-func TestW6PgBouncer(t *testing.T) {
+//
+// Rules: W6
+func TestPooler_PgBouncer(t *testing.T) {
 	d := newDatabase(t, false)
 	s := open(t, postgres.Config{URL: pgbouncer(t, d, "transaction", "3"), MaxConns: 20})
 	const runs = 8
@@ -163,9 +172,9 @@ func TestW6PgBouncer(t *testing.T) {
 	smokeTest(t, s, "after cancellation")
 }
 
-// TestConformancePgBouncer runs the conformance suite behind the pooler. It doubles the test time,
+// TestPooler_ConformancePgBouncer runs the conformance suite behind the pooler. It doubles the test time,
 // so it requires QUEUEBOX_TEST_POOLER_SUITE.
-func TestConformancePgBouncer(t *testing.T) {
+func TestPooler_ConformancePgBouncer(t *testing.T) {
 	if os.Getenv("QUEUEBOX_TEST_POOLER_SUITE") == "" {
 		t.Skip("optional: set QUEUEBOX_TEST_POOLER_SUITE to repeat the suite behind PgBouncer")
 	}
@@ -180,7 +189,8 @@ func TestConformancePgBouncer(t *testing.T) {
 	})
 }
 
-func TestD21DoctorFindsListenURLOfAnotherDatabase(t *testing.T) {
+// Rules: D21
+func TestPooler_DoctorFindsListenURLOfAnotherDatabase(t *testing.T) {
 	d, other := newDatabase(t, false), newDatabase(t, false)
 	for listenURL, want := range map[string]storage.Severity{d.url: storage.SeverityOK, other.url: storage.SeverityFault} {
 		findings, err := postgres.Diagnose(t.Context(), postgres.Config{URL: d.url, ListenURL: listenURL})

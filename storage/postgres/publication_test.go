@@ -15,7 +15,9 @@ import (
 )
 
 // All writes work under a publication of all tables, and a subscriber can apply them (D17).
-func TestD17LogicalReplication(t *testing.T) {
+//
+// Rules: D17
+func TestPublication_LogicalReplication(t *testing.T) {
 	pg := dbserver.StartPostgres(t, dbserver.Options{Settings: map[string]string{"wal_level": "logical"}})
 	d, subscriber := &database{url: pg.CreateDatabase("publisher")}, &database{url: pg.CreateDatabase("subscriber")}
 	d.conn, subscriber.conn = d.connect(t), subscriber.connect(t)

@@ -31,7 +31,9 @@ func (d *database) finishAll(t testing.TB, queueID int64, table string) {
 
 // Redrive and purge use index lookups and read a bounded number of database buffers, regardless of
 // table statistics (C12, D6).
-func TestC12RedriveAndPurgePlans(t *testing.T) {
+//
+// Rules: C12
+func TestRedrive_AndPurgePlans(t *testing.T) {
 	const rows, batch = 20000, 100
 	for _, at := range []string{"empty", "full"} {
 		t.Run("analysed "+at, func(t *testing.T) {
@@ -95,7 +97,9 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 }
 
 // Redrive and purge skip the messages of a locked ordering key and process the rest (D12).
-func TestD12RedriveAndPurgeSkipLockedKey(t *testing.T) {
+//
+// Rules: D12
+func TestRedrive_AndPurgeSkipLockedKey(t *testing.T) {
 	ctx := t.Context()
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "held")

@@ -11,7 +11,9 @@ import (
 
 // If a batch renews the same claim many times, every renewal must succeed. The duplicates must not
 // be mistaken for locked rows (R5).
-func TestR5ManyDuplicateRenewals(t *testing.T) {
+//
+// Rules: R5
+func TestRenew_ManyDuplicateRenewals(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "twice")
 	enqueue(t, d.store, q.ID, 1)

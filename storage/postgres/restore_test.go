@@ -55,7 +55,8 @@ func (d *database) counterFaults(t *testing.T) (n int) {
 	return n
 }
 
-func TestI5SequencesAreRepaired(t *testing.T) {
+// Rules: I5
+func TestRestore_SequencesAreRepaired(t *testing.T) {
 	d := newDatabase(t, false)
 	limits := settings()
 	limits.MaxInFlight = 2
@@ -100,7 +101,9 @@ func TestI5SequencesAreRepaired(t *testing.T) {
 
 // A replica that reconnects to a copy of its database must check the sequences before it writes,
 // even if Ready is never called.
-func TestI5NewConnectionIsChecked(t *testing.T) {
+//
+// Rules: I5
+func TestRestore_NewConnectionIsChecked(t *testing.T) {
 	d := newDatabase(t, false)
 	forwarder, url := proxy.ForURL(t, d.url)
 	s := open(t, postgres.Config{URL: url, MaxConns: 1})
@@ -113,7 +116,8 @@ func TestI5NewConnectionIsChecked(t *testing.T) {
 	require.Greater(t, enqueue(t, s, q.ID, 1)[0].Ref.Position, last.Position)
 }
 
-func TestI6IncomingRowsFromAnotherCluster(t *testing.T) {
+// Rules: I6
+func TestRestore_IncomingRowsFromAnotherCluster(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	for _, xid := range []string{"xid::text::bigint + 1000000", "xid::text::bigint + 20000000000", "seq"} {
@@ -126,7 +130,9 @@ func TestI6IncomingRowsFromAnotherCluster(t *testing.T) {
 }
 
 // The store stays open and never calls Ready, so nothing tells it about the restore.
-func TestI4_I6_I7RestoreUnderRunningStore(t *testing.T) {
+//
+// Rules: I4, I6, I7
+func TestRestore_UnderRunningStore(t *testing.T) {
 	server := dbserver.StartPostgres(t, dbserver.Options{Settings: map[string]string{"fsync": "off"}})
 	d := &database{url: server.CreateDatabase("app")}
 	d.conn, d.store = d.connect(t), open(t, postgres.Config{URL: d.url, Migrate: true, AllowUnsafeDurability: true})

@@ -39,7 +39,9 @@ func (d *database) tries(t *testing.T) int {
 
 // The store retries a transaction only for SQLSTATE codes that make a retry safe, and maps each
 // code to the right storage error (D2, D8).
-func TestD2D8Failures(t *testing.T) {
+//
+// Rules: D2, D8
+func TestRetry_Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")
 	for _, s := range []struct {
@@ -89,7 +91,7 @@ func TestD2D8Failures(t *testing.T) {
 
 // When a call's context ends during a lock wait, its statement is canceled and has no later
 // effect.
-func TestCancelledCallHasNoEffect(t *testing.T) {
+func TestRetry_CancelledCallHasNoEffect(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "leaving")
 	items := enqueue(t, d.store, q.ID, 1)

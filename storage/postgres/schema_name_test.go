@@ -15,7 +15,9 @@ import (
 
 // The database has no schema named queuebox, and the test holds that schema's advisory locks. A
 // statement with a hard-coded schema name or lock key therefore fails.
-func TestD13SchemasAreIndependent(t *testing.T) {
+//
+// Rules: D13
+func TestSchemaName_SchemasAreIndependent(t *testing.T) {
 	ctx := t.Context()
 	d := &database{url: testdb.Postgres(t)}
 	d.conn = d.connect(t)

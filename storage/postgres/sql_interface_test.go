@@ -39,7 +39,8 @@ func heldArgs(c storage.Claimed) []any {
 	return []any{wireid.Message(c.Message.Ref), wireid.Token(c.Token)}
 }
 
-func TestE12ReferenceListsTheTestedGrants(t *testing.T) {
+// Rules: E12
+func TestSQLInterface_ReferenceListsTheTestedGrants(t *testing.T) {
 	page, err := os.ReadFile("../../docs/reference/sql.md")
 	require.NoError(t, err)
 	require.Contains(t, string(page), strings.ReplaceAll(clientGrants, "%", "worker"))
@@ -47,7 +48,9 @@ func TestE12ReferenceListsTheTestedGrants(t *testing.T) {
 
 // The documented grants allow a role to enqueue and to settle its own claims, and nothing else,
 // even if it shadows built-in objects through its search_path.
-func TestE12LeastPrivilegeRole(t *testing.T) {
+//
+// Rules: E12
+func TestSQLInterface_LeastPrivilegeRole(t *testing.T) {
 	d, ctx := newDatabase(t, false), t.Context()
 	q := queue(t, d.store, "q")
 	conn := connectAs(t, d.role(t, clientGrants+"CREATE SCHEMA evil AUTHORIZATION %;"))
@@ -110,7 +113,8 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 	require.ErrorContains(t, err, "42501")
 }
 
-func TestE12FunctionsNeedAGrant(t *testing.T) {
+// Rules: E12
+func TestSQLInterface_FunctionsNeedAGrant(t *testing.T) {
 	d := newDatabase(t, false)
 	require.Empty(t, d.lines(t, `SELECT proname::text FROM pg_proc WHERE pronamespace = 'queuebox'::regnamespace
 		AND (has_function_privilege('public', oid, 'EXECUTE') OR NOT 'search_path=pg_catalog, pg_temp' = ANY (coalesce(proconfig, '{}')))`))
@@ -121,7 +125,8 @@ func TestE12FunctionsNeedAGrant(t *testing.T) {
 	require.ErrorContains(t, err, "42501")
 }
 
-func TestE12EnqueueAcceptsEachPayloadTypeFromATrigger(t *testing.T) {
+// Rules: E12
+func TestSQLInterface_EnqueueAcceptsEachPayloadTypeFromATrigger(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	d.exec(t, `CREATE TABLE account (id integer);
@@ -141,7 +146,8 @@ func TestE12EnqueueAcceptsEachPayloadTypeFromATrigger(t *testing.T) {
 	require.Equal(t, []string{`application/json {"id": 7}`, `application/json {"id":7}`, " né", "image/png \x00\xff"}, got)
 }
 
-func TestE12InvalidArgumentsAreNamed(t *testing.T) {
+// Rules: E12
+func TestSQLInterface_InvalidArgumentsAreNamed(t *testing.T) {
 	conn := newDatabase(t, false).connect(t)
 	id, token := literal(wireid.Message(storage.Ref{})), literal(wireid.Token(storage.Token{}))
 	for call, problem := range map[string]string{
@@ -169,7 +175,9 @@ func TestE12InvalidArgumentsAreNamed(t *testing.T) {
 }
 
 // A commit notifies the replicas. An open transaction does not suppress the notifications of others.
-func TestE12CommitWakesReplicas(t *testing.T) {
+//
+// Rules: E12
+func TestSQLInterface_CommitWakesReplicas(t *testing.T) {
 	d, ctx := newDatabase(t, false), t.Context()
 	const enqueue = "SELECT queuebox.enqueue('q', 'x');"
 	listener := d.connect(t)

@@ -16,7 +16,9 @@ import (
 
 // A commit whose wait for the standby is cancelled is visible only on the primary. A retry that
 // finds it must not succeed until the standby has it too (E10).
-func TestE10RetryWaitsForStandby(t *testing.T) {
+//
+// Rules: E10
+func TestStandby_RetryWaitsForStandby(t *testing.T) {
 	pg := dbserver.StartPostgres(t, dbserver.Options{Settings: map[string]string{"wal_level": "logical", "autovacuum": "off"}})
 	ctx, admin := t.Context(), pg.URL("postgres")
 	require.NoError(t, open(t, postgres.Config{URL: admin, Migrate: true}).Ready(ctx))
@@ -58,7 +60,9 @@ func TestE10RetryWaitsForStandby(t *testing.T) {
 
 // A slow statement that is caught in its commit does not prove that the standby is silent. Here only
 // one session waits, because it alone needs the standby to replay its commit.
-func TestD15OneWaitingCommitLeavesTheStoreReady(t *testing.T) {
+//
+// Rules: D15
+func TestStandby_OneWaitingCommitLeavesTheStoreReady(t *testing.T) {
 	pg := dbserver.StartPostgres(t, dbserver.Options{})
 	s := open(t, postgres.Config{URL: pg.URL("postgres"), Migrate: true})
 	standby := pg.StartStandby(dbserver.Replication{Synchronous: true})

@@ -24,7 +24,7 @@ func renderedStatements(t *testing.T) map[string]string {
 	return rendered
 }
 
-func TestEveryStatementIsUsed(t *testing.T) {
+func TestStatements_EveryStatementIsUsed(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	require.NoError(t, err)
 	used := map[string]bool{}
@@ -48,13 +48,13 @@ func TestEveryStatementIsUsed(t *testing.T) {
 	require.ElementsMatch(t, defined, slices.Collect(maps.Keys(used)))
 }
 
-func TestStatementsHaveNoNumberedParameters(t *testing.T) {
+func TestStatements_HaveNoNumberedParameters(t *testing.T) {
 	for name, text := range renderedStatements(t) {
 		require.NotRegexp(t, `\$\d`, text, name)
 	}
 }
 
-func TestLoadingRejectsWrongNames(t *testing.T) {
+func TestStatements_LoadingRejectsWrongNames(t *testing.T) {
 	for want, change := range map[string]func(map[string]string){
 		"no statement for statements.ClaimReady":  func(all map[string]string) { delete(all, "claim_ready") },
 		"statement extra has no field":            func(all map[string]string) { all["extra"] = "SELECT 1" },
@@ -68,7 +68,7 @@ func TestLoadingRejectsWrongNames(t *testing.T) {
 	}
 }
 
-func TestParametersFollowTheirNames(t *testing.T) {
+func TestStatements_ParametersFollowTheirNames(t *testing.T) {
 	var st statement[messageGetArgs, none]
 	_, err := st.load("example", "SELECT :with_payload, :queue_id::bigint, :position, :queue_id")
 	require.NoError(t, err)
@@ -77,14 +77,14 @@ func TestParametersFollowTheirNames(t *testing.T) {
 	require.Equal(t, []any{int64(7), int64(8), true}, run.args)
 }
 
-func TestBindingDoesNotAllocateForEachArgument(t *testing.T) {
+func TestStatements_BindingDoesNotAllocateForEachArgument(t *testing.T) {
 	all, err := loadStatements(sqlfile.DefaultSchema, "")
 	require.NoError(t, err)
 	args := claimArgs{QueueID: 1 << 40, WorkerIDs: []string{"w"}, Highest: []int32{1}, DueFrom: time.Unix(1, 0)}
 	require.LessOrEqual(t, testing.AllocsPerRun(10, func() { all.Claim.exec(args) }), 2.0)
 }
 
-func TestColumnsFollowTheirNames(t *testing.T) {
+func TestStatements_ColumnsFollowTheirNames(t *testing.T) {
 	result := func(names ...string) (fields []pgconn.FieldDescription) {
 		for _, name := range names {
 			fields = append(fields, pgconn.FieldDescription{Name: name})

@@ -10,7 +10,9 @@ import (
 
 // A late cancel request can hit the next statement on the connection. The store retries that
 // statement transparently (D2, C10).
-func TestD2StrayCancelIsRetriedOnce(t *testing.T) {
+//
+// Rules: D2
+func TestStrayCancel_IsRetriedOnce(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "stray")
 	for _, key := range []string{"", "key"} {

@@ -13,7 +13,9 @@ import (
 
 // A replica deletes an ordering key only after it has observed the key to be unused for IdleFor
 // (O9).
-func TestO9_SweepKeysKeepsRecentlyUsedKeys(t *testing.T) {
+//
+// Rules: O9
+func TestSweepKeys_KeepsRecentlyUsedKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
 	other := open(t, d.config)
@@ -55,7 +57,9 @@ func TestO9_SweepKeysKeepsRecentlyUsedKeys(t *testing.T) {
 
 // SweepKeys deletes idle ordering keys even if that takes several calls and VACUUM has frozen their
 // rows (O9).
-func TestO9_SweepKeysRemovesManyIdleKeys(t *testing.T) {
+//
+// Rules: O9
+func TestSweepKeys_RemovesManyIdleKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
 	d.store.(*postgres.Store).KeepKeys()
@@ -80,7 +84,9 @@ func TestO9_SweepKeysRemovesManyIdleKeys(t *testing.T) {
 }
 
 // A change of ordering mode can pass a key before the transaction that blocks the key commits.
-func TestO7_NewlyBlockedKeyIsExaminedAgain(t *testing.T) {
+//
+// Rules: O7
+func TestSweepKeys_NewlyBlockedKeyIsExaminedAgain(t *testing.T) {
 	d := newDatabase(t, false)
 	set := settings()
 	set.Ordering = storage.OrderingBlockOnDead
@@ -105,7 +111,9 @@ func TestO7_NewlyBlockedKeyIsExaminedAgain(t *testing.T) {
 }
 
 // A restore or a failover can bring back a wake time that the key sweep has long passed.
-func TestO9_OldWakeTimeIsFound(t *testing.T) {
+//
+// Rules: O9
+func TestSweepKeys_OldWakeTimeIsFound(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "keys")
 	enqueue(t, d.store, q.ID, 1, withKey("a"))

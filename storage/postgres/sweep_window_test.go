@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestC18WholeSearchesAreSpacedByTheirCost(t *testing.T) {
+// Rules: C18
+func TestSweepWindow_WholeSearchesAreSpacedByTheirCost(t *testing.T) {
 	now := time.Unix(0, 0)
 	w := newSweepWindow()
 	w.now = func() time.Time { return now }

@@ -18,7 +18,9 @@ GRANT SELECT, UPDATE ON queuebox.message TO %;`
 
 // With the documented grants and default planner settings, take reads a bounded part of a backlog.
 // It returns an id and a token that the API would accept.
-func TestCF2_TakeIsBoundedAndEncodesTheClaim(t *testing.T) {
+//
+// Rules: CF2
+func TestTake_IsBoundedAndEncodesTheClaim(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "backlog")
 	d.fill(t, q.ID, 20000, pendingShape)
@@ -41,7 +43,8 @@ func TestCF2_TakeIsBoundedAndEncodesTheClaim(t *testing.T) {
 	require.LessOrEqual(t, plan.buffers(), 300)
 }
 
-func TestCF2_TakePrefersPriorityAmongDueMessages(t *testing.T) {
+// Rules: CF2
+func TestTake_PrefersPriorityAmongDueMessages(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "due")
 	d.fill(t, q.ID, 300, "1, 0, now() - interval '1 hour', NULL, NULL, 0")
@@ -52,7 +55,9 @@ func TestCF2_TakePrefersPriorityAmongDueMessages(t *testing.T) {
 }
 
 // A member needs a new admission for each delivery.
-func TestCF2_G3_TakeLeavesTheExpiredLeaseOfAMember(t *testing.T) {
+//
+// Rules: CF2, G3
+func TestTake_LeavesTheExpiredLeaseOfAMember(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
 	take := statement(t, d.store, q, storage.TransactionTake)

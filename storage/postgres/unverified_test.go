@@ -79,7 +79,8 @@ func requireRefused(t *testing.T, c postgres.Config, problem string) {
 	require.Contains(t, faults[0].Remedy, "docs/guides/scaling.md")
 }
 
-func TestD23UnverifiedEnginesAreRefused(t *testing.T) {
+// Rules: D23
+func TestUnverified_EnginesAreRefused(t *testing.T) {
 	database := testdb.Postgres(t)
 	for engine, parameter := range map[string]pgproto3.ParameterStatus{
 		"CockroachDB": {Name: "crdb_version", Value: "CockroachDB CCL v25.4.0"},
@@ -96,7 +97,8 @@ func TestD23UnverifiedEnginesAreRefused(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNoSchema, "a refused migration must create nothing")
 }
 
-func TestD23CitusIsRefusedOnlyForDistributedTables(t *testing.T) {
+// Rules: D23
+func TestUnverified_CitusIsRefusedOnlyForDistributedTables(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, `CREATE TABLE public.pg_dist_partition (logicalrelid regclass);
 		ALTER TABLE public.pg_dist_partition SET SCHEMA pg_catalog;

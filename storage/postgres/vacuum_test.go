@@ -26,7 +26,7 @@ func (d *database) awaitDeadRows(t *testing.T, n int) {
 
 // A replica vacuums a table that has enough obsolete row versions, unless a long-running
 // transaction would keep VACUUM from removing them.
-func TestVacuumIsPaced(t *testing.T) {
+func TestVacuum_IsPaced(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
 	q := queue(t, d.store, "dead")
@@ -117,7 +117,7 @@ func TestVacuumPrivileges(t *testing.T) {
 
 // If its role cannot see other sessions, the store still detects that VACUUM removed nothing, warns
 // once and backs off.
-func TestVacuumBacksOffForInvisibleSnapshot(t *testing.T) {
+func TestVacuum_BacksOffForInvisibleSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	if d.lines(t, "SELECT (current_setting('server_version_num')::integer < 150000)::text")[0] == "true" {
 		t.Skip("requires PostgreSQL 15, which updates statistics immediately after VACUUM")
@@ -154,7 +154,7 @@ func TestVacuumBacksOffForInvisibleSnapshot(t *testing.T) {
 
 // The store reports the age of a transaction that hinders VACUUM, both in its statistics and in a
 // rate-limited warning.
-func TestVacuumReportsOldSnapshot(t *testing.T) {
+func TestVacuum_ReportsOldSnapshot(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, "ALTER TABLE queuebox.message SET (autovacuum_enabled = false)")
 	q := queue(t, d.store, "held")

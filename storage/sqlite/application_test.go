@@ -65,7 +65,8 @@ func problems(t *testing.T, cfg sqlite.Config) map[string]string {
 	return found
 }
 
-func TestD7_SchemaJoinsAnApplicationsFile(t *testing.T) {
+// Rules: D7
+func TestApplication_SchemaJoinsAnApplicationsFile(t *testing.T) {
 	for name, tt := range map[string]struct {
 		autoVacuum string
 		install    func(*testing.T, sqlite.Config)
@@ -125,7 +126,8 @@ func TestD7_SchemaJoinsAnApplicationsFile(t *testing.T) {
 	}
 }
 
-func TestD7_NameCollisionChangesNothing(t *testing.T) {
+// Rules: D7
+func TestApplication_NameCollisionChangesNothing(t *testing.T) {
 	for want, statements := range map[string]string{
 		"table Message":          "CREATE TABLE Message (id)",
 		"view batch":             "CREATE VIEW batch AS SELECT 1",

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestI5MessageSequenceIsRepaired(t *testing.T) {
+// Rules: I5
+func TestCounters_MessageSequenceIsRepaired(t *testing.T) {
 	cfg := Config{Path: filepath.Join(t.TempDir(), "q.db")}
 	s, err := Open(t.Context(), cfg)
 	require.NoError(t, err)

@@ -120,7 +120,8 @@ func (d *smallDisk) finding(t *testing.T) storage.Finding {
 	return found[slices.IndexFunc(found, func(f storage.Finding) bool { return f.Check == "disk" })]
 }
 
-func TestD22_EnqueueLeavesRoomForBacklog(t *testing.T) {
+// Rules: D22
+func TestDisk_EnqueueLeavesRoomForBacklog(t *testing.T) {
 	for name, c := range map[string]struct {
 		volume      func(*testing.T) Config
 		batch, size int
@@ -157,7 +158,8 @@ func TestD22_EnqueueLeavesRoomForBacklog(t *testing.T) {
 	}
 }
 
-func TestD22_AnotherProgramFillsVolume(t *testing.T) {
+// Rules: D22
+func TestDisk_AnotherProgramFillsVolume(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
 			cfg := mountedVolume(t)
@@ -203,7 +205,9 @@ func TestD22_AnotherProgramFillsVolume(t *testing.T) {
 
 // The documentation says how to move a database off a full volume. That procedure must not lose
 // commits that are only in the WAL.
-func TestD22_MoveFromFullVolume(t *testing.T) {
+//
+// Rules: D22
+func TestDisk_MoveFromFullVolume(t *testing.T) {
 	cfg := mountedVolume(t)
 	d := openSmallDisk(t, cfg)
 	require.NoError(t, d.enqueue(t, 10, 10_000))
@@ -217,7 +221,9 @@ func TestD22_MoveFromFullVolume(t *testing.T) {
 }
 
 // A page limit makes SQLite report a full disk without a special file system.
-func TestD22_FullDiskReleasesReserve(t *testing.T) {
+//
+// Rules: D22
+func TestDisk_FullDiskReleasesReserve(t *testing.T) {
 	d := openSmallDisk(t, simulatedVolume(t))
 	require.NoError(t, d.enqueue(t, 1, 1))
 	require.FileExists(t, d.cfg.Path+reserveSuffix)
@@ -235,7 +241,9 @@ func TestD22_FullDiskReleasesReserve(t *testing.T) {
 }
 
 // Doctor warns if auto_vacuum is off, and its remedy clears the warning.
-func TestD22_DoctorEnablesShrinking(t *testing.T) {
+//
+// Rules: D22
+func TestDisk_DoctorEnablesShrinking(t *testing.T) {
 	d := openSmallDisk(t, simulatedVolume(t))
 	db := openDB(t, d.Store, false)
 	_, err := db.ExecContext(t.Context(), "PRAGMA auto_vacuum = NONE; VACUUM")

@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-func TestD21_MessagesThatNoServerReads(t *testing.T) {
+// Rules: D21
+func TestDoctor_MessagesThatNoServerReads(t *testing.T) {
 	const (
 		commit = "INSERT INTO incoming (queue, payload) VALUES ('q', x'31');"
 		age    = "UPDATE incoming SET create_time = create_time - 3600000000;"

@@ -18,7 +18,8 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-func TestD9_OpenRejectsUnsafeDurability(t *testing.T) {
+// Rules: D9
+func TestDurability_OpenRejectsUnsafeDurability(t *testing.T) {
 	for _, level := range []string{"NORMAL", "off"} {
 		t.Run(level, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "q.db")
@@ -111,7 +112,9 @@ func writeCycles(ctx context.Context, s *sqlite.Store, q storage.Queue) error {
 }
 
 // Every acknowledged write must survive when the writing process is killed with SIGKILL.
-func TestD4_E10_KilledWriterLosesNothing(t *testing.T) {
+//
+// Rules: D4, E10
+func TestDurability_KilledWriterLosesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 	require.NoError(t, err)

@@ -38,7 +38,7 @@ func (r *pacedRunner) Write(ctx context.Context, op string, kind sqlengine.TxKin
 	return err
 }
 
-func TestSweepsPauseBetweenSmallTransactions(t *testing.T) {
+func TestEngine_SweepsPauseBetweenSmallTransactions(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "q", storage.OrderingSkipDead)
 	messages := make([]storage.NewMessage, 2*sweepRows+1)
@@ -65,7 +65,9 @@ func TestSweepsPauseBetweenSmallTransactions(t *testing.T) {
 const retainRows = 500
 
 // Retention transactions are limited by both rows and bytes.
-func TestD6_RetainPausesBetweenSmallTransactions(t *testing.T) {
+//
+// Rules: D6
+func TestEngine_RetainPausesBetweenSmallTransactions(t *testing.T) {
 	for _, c := range []struct{ rows, bytes, writes int }{{2*retainRows + 1, 1, 3}, {5, 3 * mib, 3}, {2, 100 * mib, 2}} {
 		s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 		fillCompleted(t, s, retentionQueue(t, s, "q").ID, c.rows, 2*time.Hour)
@@ -80,7 +82,9 @@ func TestD6_RetainPausesBetweenSmallTransactions(t *testing.T) {
 }
 
 // Completions with follow-ups are separate writes, which must be able to share one commit.
-func TestS10_CompletionsShareACommit(t *testing.T) {
+//
+// Rules: S10
+func TestEngine_CompletionsShareACommit(t *testing.T) {
 	const n = 20
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "q")
@@ -107,7 +111,9 @@ func TestS10_CompletionsShareACommit(t *testing.T) {
 
 // A transaction that finds a conflict, such as a lease that ends between two of its statements, is
 // rolled back and runs again.
-func TestD2_ConflictIsRetried(t *testing.T) {
+//
+// Rules: D2
+func TestEngine_ConflictIsRetried(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	runs := 0
 	require.NoError(t, runner{s}.Write(t.Context(), "test", sqlengine.TxShort, func(c sqlengine.Conn) (bool, error) {
@@ -121,7 +127,8 @@ func TestD2_ConflictIsRetried(t *testing.T) {
 	require.Equal(t, 1, count(t, s, "SELECT count(*) FROM queue"))
 }
 
-func TestC11_IdleCallsTakeNoWriteLock(t *testing.T) {
+// Rules: C11
+func TestEngine_IdleCallsTakeNoWriteLock(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "q")
 	fill(t, s, q.ID, 1, 0)
@@ -145,7 +152,9 @@ func TestC11_IdleCallsTakeNoWriteLock(t *testing.T) {
 
 // A position's lowest bit says whether the message has an ordering key. A position with that bit
 // flipped has the same row id, but must not match the message even with a valid token.
-func TestS1_PositionWithWrongKeyBit(t *testing.T) {
+//
+// Rules: S1
+func TestEngine_PositionWithWrongKeyBit(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "q", storage.OrderingSkipDead)
 	_, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{
@@ -168,7 +177,7 @@ func TestS1_PositionWithWrongKeyBit(t *testing.T) {
 }
 
 // ListMessages scans by id range if a queue has more than 5,000 rows in a table.
-func TestListLargeQueue(t *testing.T) {
+func TestEngine_ListLargeQueue(t *testing.T) {
 	const rows = 5100
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "q")

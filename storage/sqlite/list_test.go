@@ -44,7 +44,7 @@ func TestList_KeepsValuesAndIsReleased(t *testing.T) {
 	require.False(t, kept)
 }
 
-func TestReadersCannotWrite(t *testing.T) {
+func TestList_ReadersCannotWrite(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	err := s.read(t.Context(), "test", func(c *session) error { return c.control(t.Context(), "DELETE FROM queue") })
 	require.ErrorContains(t, err, "readonly")

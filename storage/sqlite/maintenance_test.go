@@ -48,7 +48,9 @@ func fillCompleted(t *testing.T, s *Store, queueID int64, n int, age time.Durati
 
 // Sweep must give the expected outcome for every combination of state, lease, cancellation, expiry
 // and attempts.
-func TestC18_E7_S14_SweepOutcomes(t *testing.T) {
+//
+// Rules: C18, E7, S14
+func TestMaintenance_SweepOutcomes(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "mix")
 	now, err := s.Now(t.Context())
@@ -121,7 +123,8 @@ func TestC18_E7_S14_SweepOutcomes(t *testing.T) {
 	require.Equal(t, len(wants), count(t, s, "SELECT (SELECT count(*) FROM message) + (SELECT count(*) FROM dead)"))
 }
 
-func TestC18_SweepIgnoresDuplicateRefs(t *testing.T) {
+// Rules: C18
+func TestMaintenance_SweepIgnoresDuplicateRefs(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "twice")
 	e, err := s.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, ExpireTime: time.UnixMilli(1)}}})
@@ -136,7 +139,8 @@ func TestC18_SweepIgnoresDuplicateRefs(t *testing.T) {
 	require.Equal(t, 1, res.Expired)
 }
 
-func TestC11_IdleMaintenanceTakesNoWriteLock(t *testing.T) {
+// Rules: C11
+func TestMaintenance_IdleMaintenanceTakesNoWriteLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path, BusyTimeout: 20 * time.Millisecond})
 	require.NoError(t, err)
@@ -175,7 +179,9 @@ func TestC11_IdleMaintenanceTakesNoWriteLock(t *testing.T) {
 }
 
 // A large Retain call must not starve writers on this store or on another one.
-func TestD6_RetainDoesNotStarveWriters(t *testing.T) {
+//
+// Rules: D6
+func TestMaintenance_RetainDoesNotStarveWriters(t *testing.T) {
 	const rows = 4000
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, peer := openAt(t, path), openAt(t, path)
@@ -219,7 +225,9 @@ func TestD6_RetainDoesNotStarveWriters(t *testing.T) {
 
 // Retain frees an idempotency key only if it still belongs to the deleted message. It also checks
 // the retention period again at the time of deletion.
-func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
+//
+// Rules: D6, E5
+func TestMaintenance_RetentionFreesTheKey(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "keys")
 	fillCompleted(t, s, q.ID, 2, 90*time.Minute)
@@ -253,7 +261,9 @@ func TestD6_E5_RetentionFreesTheKey(t *testing.T) {
 }
 
 // Settlement history is kept for at least ten minutes, and its deletion respects Limit.
-func TestD6_S5_HistoryIsDeletedInBatches(t *testing.T) {
+//
+// Rules: D6, S5
+func TestMaintenance_HistoryIsDeletedInBatches(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	brief, err := s.CreateQueue(t.Context(), "brief", storage.QueueSettings{CompletedRetention: time.Minute}, 0)
 	require.NoError(t, err)

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-func TestA12NewFilesArePrivate(t *testing.T) {
+// Rules: A12
+func TestMode_NewFilesArePrivate(t *testing.T) {
 	defer syscall.Umask(syscall.Umask(0o022))
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})

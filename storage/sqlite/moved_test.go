@@ -13,7 +13,9 @@ import (
 
 // SQLite keeps writing to an open file after it is moved or replaced. Those writes would be lost on
 // restart, so the store must reject them.
-func TestE10_WritesFailAfterFileMoves(t *testing.T) {
+//
+// Rules: E10
+func TestMoved_WritesFailAfterFileMoves(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 	require.NoError(t, err)

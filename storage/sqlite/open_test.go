@@ -19,7 +19,9 @@ import (
 )
 
 // An unsupported schema version fails Open and makes a running store report not ready.
-func TestD7_OtherSchemaVersion(t *testing.T) {
+//
+// Rules: D7
+func TestOpen_OtherSchemaVersion(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s := openFile(t, path)
 	require.NoError(t, s.Ready(t.Context()))
@@ -123,7 +125,9 @@ func TestOpen_Concurrent(t *testing.T) {
 
 // A write that cannot get the lock before the busy timeout or its deadline fails without effect.
 // The store works again once the lock is released.
-func TestD3_LockedFile(t *testing.T) {
+//
+// Rules: D3
+func TestOpen_LockedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path, BusyTimeout: 50 * time.Millisecond})
 	require.NoError(t, err)
@@ -151,7 +155,8 @@ func TestD3_LockedFile(t *testing.T) {
 	require.Len(t, queues, 2)
 }
 
-func TestD5_BusyWriterDoesNotStarvePeer(t *testing.T) {
+// Rules: D5
+func TestOpen_BusyWriterDoesNotStarvePeer(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	busy, peer := openFile(t, path), openFile(t, path)
 	q, err := busy.CreateQueue(t.Context(), "turns", settings(), 0)
@@ -198,7 +203,9 @@ func TestClose(t *testing.T) {
 }
 
 // Splitting a batch cannot avoid the file's write lock, so Ingest must wait for it only once.
-func TestE12_IngestDoesNotSplitOnLockedFile(t *testing.T) {
+//
+// Rules: E12
+func TestOpen_IngestDoesNotSplitOnLockedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path, BusyTimeout: 50 * time.Millisecond})
 	require.NoError(t, err)

@@ -61,7 +61,9 @@ func orderedQueue(t *testing.T, s *Store, name string, mode storage.OrderingMode
 }
 
 // A unique index allows only one head per ordering key, even if SQL bypasses the store.
-func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
+//
+// Rules: O1
+func TestOrdering_TheDatabaseRefusesTwoHeads(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "heads", storage.OrderingSkipDead)
 	writeKey(t, s, q.ID, "a", nil, keyRow{id: 1}, keyRow{id: 2, stage: stageParked})
@@ -75,7 +77,9 @@ func TestO1_TheDatabaseRefusesTwoHeads(t *testing.T) {
 
 // For each initial state of an ordering key, SweepKeys must choose the correct head, unblock the
 // key if its dead letter no longer blocks it, and delete the key if it is unused.
-func TestO9_SweepKeysRepairsHeads(t *testing.T) {
+//
+// Rules: O9
+func TestOrdering_SweepKeysRepairsHeads(t *testing.T) {
 	const gone, none = -1, 0
 	live := func(stage int) keyRow { return keyRow{id: 20, stage: stage} }
 	behind := keyRow{id: 30, stage: stageParked}
@@ -151,7 +155,8 @@ func TestO9_SweepKeysRepairsHeads(t *testing.T) {
 	}
 }
 
-func TestC11_IdleSweepKeysTakesNoWriteLock(t *testing.T) {
+// Rules: C11
+func TestOrdering_IdleSweepKeysTakesNoWriteLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path, BusyTimeout: 20 * time.Millisecond})
 	require.NoError(t, err)
@@ -181,7 +186,9 @@ func TestC11_IdleSweepKeysTakesNoWriteLock(t *testing.T) {
 }
 
 // One SweepKeys call handles more ordering keys than fit in a single transaction.
-func TestO9_SweepKeysInBatches(t *testing.T) {
+//
+// Rules: O9
+func TestOrdering_SweepKeysInBatches(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "batches", storage.OrderingSkipDead)
 	const n = 2*sweepRows + 10
@@ -197,7 +204,9 @@ func TestO9_SweepKeysInBatches(t *testing.T) {
 }
 
 // A change of limits that commits just before a group's first members cannot wake the group.
-func TestG5_FirstMembersSurviveConcurrentChangeOfLimits(t *testing.T) {
+//
+// Rules: G5
+func TestOrdering_FirstMembersSurviveConcurrentChangeOfLimits(t *testing.T) {
 	for name, settings := range map[string]storage.QueueSettings{
 		"paused":  {GroupOverrides: storage.NewGroupOverrides(map[string]storage.GroupLimit{"g": {Paused: true}})},
 		"limited": {PerGroup: storage.GroupLimit{MaxInFlight: 1}},
@@ -220,7 +229,9 @@ func TestG5_FirstMembersSurviveConcurrentChangeOfLimits(t *testing.T) {
 
 // The scan corrects a group's stored number of admitted members, and deletes the group once it is
 // empty.
-func TestG1_SweepKeysRecountsAdmittedMembers(t *testing.T) {
+//
+// Rules: G1
+func TestOrdering_SweepKeysRecountsAdmittedMembers(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "recount", storage.QueueSettings{PerGroup: storage.GroupLimit{MaxInFlight: 2}}, 0)
 	require.NoError(t, err)
@@ -255,7 +266,9 @@ func fillKey(t *testing.T, s *Store, queueID int64, key string, n int) {
 
 // A large backlog on one ordering key must not slow down other keys. Processing their messages may
 // read at most three times as many database pages as in an empty queue.
-func TestO8_CostOfAnotherKey_NoRace(t *testing.T) {
+//
+// Rules: O8
+func TestOrdering_CostOfAnotherKey_NoRace(t *testing.T) {
 	need.NoRace(t, "fills large tables, with no concurrency")
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := orderedQueue(t, s, "cost", storage.OrderingSkipDead)

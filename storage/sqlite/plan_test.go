@@ -138,7 +138,9 @@ var (
 
 // Every statement must use its expected query plan, both without planner statistics and after
 // ANALYZE on a queue that is empty, full or fully leased.
-func TestC12_Plans(t *testing.T) {
+//
+// Rules: C12
+func TestPlans(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "plans", storage.QueueSettings{CompletedRetention: time.Hour}, 0)
 	require.NoError(t, err)
@@ -231,7 +233,7 @@ func fill(t *testing.T, s *Store, queueID int64, n int, delay time.Duration) {
 }
 
 // Statements must read the clock through {{now}} so that tests can replace it.
-func TestQueriesShareTheClock(t *testing.T) {
+func TestPlan_QueriesShareTheClock(t *testing.T) {
 	queries, err := loadQueries("42")
 	require.NoError(t, err)
 	for name, st := range queries {
@@ -241,7 +243,9 @@ func TestQueriesShareTheClock(t *testing.T) {
 
 // Claiming from a queue with many delayed or leased messages reads at most three times as many
 // database pages as claiming from an otherwise empty queue.
-func TestC12_CostOfAClaim_NoRace(t *testing.T) {
+//
+// Rules: C12
+func TestPlan_CostOfAClaim_NoRace(t *testing.T) {
 	need.NoRace(t, "fills large tables, with no concurrency")
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "cost", storage.QueueSettings{CompletedRetention: time.Hour}, 0)

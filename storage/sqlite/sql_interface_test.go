@@ -22,7 +22,9 @@ import (
 
 // The interface must work in the system's sqlite3 program, whose library is usually older than the
 // server's.
-func TestE12_InterfaceWorksWithSystemLibrary(t *testing.T) {
+//
+// Rules: E12
+func TestSQLInterface_InterfaceWorksWithSystemLibrary(t *testing.T) {
 	program, path := need.Program(t, "sqlite3"), filepath.Join(t.TempDir(), "q.db")
 	s, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 	require.NoError(t, err)

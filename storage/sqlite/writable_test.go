@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-func TestD15_ReadOnlyFileIsNotReady(t *testing.T) {
+// Rules: D15
+func TestWritable_ReadOnlyFileIsNotReady(t *testing.T) {
 	if os.Geteuid() == 0 {
 		t.Skip("root ignores file permissions")
 	}

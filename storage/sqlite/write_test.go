@@ -15,7 +15,9 @@ import (
 )
 
 // A failed COMMIT reports an unknown outcome, and the next write succeeds on a new connection.
-func TestD8_CommitFails(t *testing.T) {
+//
+// Rules: D8
+func TestWrite_CommitFails(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	err := s.write(t.Context(), "test", func(txCtx context.Context, c *session) (txAction, error) {
 		// End the transaction early to make the writer's COMMIT fail.
@@ -28,7 +30,9 @@ func TestD8_CommitFails(t *testing.T) {
 }
 
 // A write that is cancelled while running is rolled back.
-func TestD8_CancelWhileRunning(t *testing.T) {
+//
+// Rules: D8
+func TestWrite_CancelWhileRunning(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	ctx, cancel := context.WithCancel(t.Context())
 	err := s.write(ctx, "test", func(txCtx context.Context, c *session) (txAction, error) {
@@ -80,7 +84,9 @@ func TestClock_IsExactToTheMillisecond(t *testing.T) {
 
 // On macOS, only F_FULLFSYNC flushes the drive's write cache. Readers need it too, because the
 // last connection to close runs a checkpoint.
-func TestD9_FullFsyncIsEnabled(t *testing.T) {
+//
+// Rules: D9
+func TestWrite_FullFsyncIsEnabled(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	for _, readOnly := range []bool{false, true} {
 		for _, pragma := range []string{"fullfsync", "checkpoint_fullfsync"} {

@@ -99,7 +99,9 @@ func (g *blockedWriter) has(name string) bool {
 }
 
 // When writes share a transaction, none of them returns or becomes visible before the COMMIT.
-func TestE10_GroupOfCallsIsOneTransaction(t *testing.T) {
+//
+// Rules: E10
+func TestWriter_GroupOfCallsIsOneTransaction(t *testing.T) {
 	g := newBlockedWriter(t)
 	first := g.call(t.Context(), creates("first"))
 	last := g.call(t.Context(), createsThen("last", func(txCtx context.Context, c *session) (txAction, error) {
@@ -117,7 +119,8 @@ func TestE10_GroupOfCallsIsOneTransaction(t *testing.T) {
 	require.True(t, g.has("last"))
 }
 
-func TestC10_FailedCallDoesNotAffectGroup(t *testing.T) {
+// Rules: C10
+func TestWriter_FailedCallDoesNotAffectGroup(t *testing.T) {
 	failure := errors.New("refused")
 	for name, c := range map[string]struct {
 		fn    func(cancel func()) (txAction, error)
@@ -168,7 +171,9 @@ func TestC10_FailedCallDoesNotAffectGroup(t *testing.T) {
 }
 
 // A call that is cancelled while queued returns immediately and never runs.
-func TestD8_CancelWhileQueued(t *testing.T) {
+//
+// Rules: D8
+func TestWriter_CancelWhileQueued(t *testing.T) {
 	g := newBlockedWriter(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	before := g.call(t.Context(), creates("before"))
@@ -185,7 +190,9 @@ func TestD8_CancelWhileQueued(t *testing.T) {
 
 // A write that is cancelled while waiting for COMMIT returns ErrOutcomeUnknown immediately. The
 // shared transaction still commits.
-func TestD8_CancelBeforeCommit(t *testing.T) {
+//
+// Rules: D8
+func TestWriter_CancelBeforeCommit(t *testing.T) {
 	g := newBlockedWriter(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -201,7 +208,9 @@ func TestD8_CancelBeforeCommit(t *testing.T) {
 }
 
 // If COMMIT fails, the outcome is unknown for every call that wrote.
-func TestD8_GroupCommitFails(t *testing.T) {
+//
+// Rules: D8
+func TestWriter_GroupCommitFails(t *testing.T) {
 	g := newBlockedWriter(t)
 	first := g.call(t.Context(), creates("first"))
 	second := g.call(t.Context(), func(txCtx context.Context, c *session) (txAction, error) {
@@ -223,7 +232,9 @@ func TestD8_GroupCommitFails(t *testing.T) {
 }
 
 // If SQLite aborts the transaction, the outcome is known: nothing was committed.
-func TestD8_TransactionAborts(t *testing.T) {
+//
+// Rules: D8
+func TestWriter_TransactionAborts(t *testing.T) {
 	g := newBlockedWriter(t)
 	first := g.call(t.Context(), creates("first"))
 	second := g.call(t.Context(), func(txCtx context.Context, c *session) (txAction, error) {
@@ -241,7 +252,9 @@ func TestD8_TransactionAborts(t *testing.T) {
 
 // A shared transaction ends when it reaches groupCalls writes or groupTime elapses. A write
 // submitted by writeAlone gets its own transaction.
-func TestE10_GroupIsBounded(t *testing.T) {
+//
+// Rules: E10
+func TestWriter_GroupIsBounded(t *testing.T) {
 	for name, bound := range map[string]func(g *blockedWriter){
 		"calls": func(g *blockedWriter) { g.s.writer.groupCalls = 1 },
 		"time":  func(g *blockedWriter) { g.s.writer.groupTime = 0 },
@@ -278,7 +291,8 @@ func TestE10_GroupIsBounded(t *testing.T) {
 	})
 }
 
-func TestO1_GroupRunsInArrivalOrder(t *testing.T) {
+// Rules: O1
+func TestWriter_GroupRunsInArrivalOrder(t *testing.T) {
 	g := newBlockedWriter(t)
 	var order []int
 	for i := range 50 {
@@ -298,7 +312,9 @@ func TestO1_GroupRunsInArrivalOrder(t *testing.T) {
 }
 
 // If every write rolls back, the writer commits nothing and the WAL does not grow.
-func TestC11_EmptyGroupDoesNotCommit(t *testing.T) {
+//
+// Rules: C11
+func TestWriter_EmptyGroupDoesNotCommit(t *testing.T) {
 	g := newBlockedWriter(t)
 	frames := func() (n int) {
 		row := openDB(g.t, g.s, true).QueryRowContext(t.Context(), "PRAGMA wal_checkpoint(NOOP)")
@@ -318,7 +334,9 @@ func TestC11_EmptyGroupDoesNotCommit(t *testing.T) {
 }
 
 // Two busy stores on one file must not starve each other.
-func TestD5_TwoWritersOnOneFile(t *testing.T) {
+//
+// Rules: D5
+func TestWriter_TwoWritersOnOneFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	stores := []*Store{openAt(t, path), openAt(t, path)}
 	q, err := stores[0].CreateQueue(t.Context(), "q", storage.QueueSettings{MaxAttempts: 3}, 0)
@@ -348,7 +366,9 @@ func TestD5_TwoWritersOnOneFile(t *testing.T) {
 }
 
 // The writer detects commits by another store, and ignores its own commits and all readers.
-func TestD5_WriterDetectsPeer(t *testing.T) {
+//
+// Rules: D5
+func TestWriter_DetectsPeer(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s := openAt(t, path)
 	create := func(s *Store, name string) {
@@ -374,7 +394,9 @@ func TestD5_WriterDetectsPeer(t *testing.T) {
 }
 
 // Close lets the transaction in progress commit, even if a caller has stopped waiting for it.
-func TestD8_CloseWaitsForTheWriter(t *testing.T) {
+//
+// Rules: D8
+func TestWriter_CloseWaitsForTheWriter(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path})
 	require.NoError(t, err)

@@ -14,7 +14,7 @@ import (
 var (
 	ruleID         = regexp.MustCompile(`(?:CF|CP|DB|RL|RT|OB|IN|SC|[A-Z])\d+`)
 	ruleDefinition = regexp.MustCompile(`(?m)^- \*\*([A-Z]+\d+)\*\*`)
-	testFunc       = regexp.MustCompile(`(?m)^func Test\w+|const rule = "\w+:`)
+	ruleMention    = regexp.MustCompile(`(?m)^// Rules: .*|const rule = "\w+:`)
 )
 
 func allTests() (tests []testCase) {
@@ -29,10 +29,10 @@ func allTests() (tests []testCase) {
 	return tests
 }
 
-// Every rule of the contract and of the current behavior must appear in a test name: in this suite
-// or, for rules that storage does not implement, in a test function elsewhere in the repository.
+// Every rule of the contract and of the current behavior must be named by a test: a case of this
+// suite or, for rules that storage does not implement, the "Rules:" comment of a test function.
 // An SDK scenario names its rule in a constant instead.
-func TestEveryRuleIsTested(t *testing.T) {
+func TestRun_EveryRuleIsTested(t *testing.T) {
 	repo := os.DirFS("../..")
 	var rules []string
 	for _, name := range []string{"docs/reference/contract.md", "docs/reference/behavior.md"} {
@@ -58,7 +58,7 @@ func TestEveryRuleIsTested(t *testing.T) {
 			return err
 		}
 		source, err := fs.ReadFile(repo, path)
-		for _, name := range testFunc.FindAllString(string(source), -1) {
+		for _, name := range ruleMention.FindAllString(string(source), -1) {
 			for _, id := range ruleID.FindAllString(name, -1) {
 				tested[id] = true
 			}
@@ -66,11 +66,11 @@ func TestEveryRuleIsTested(t *testing.T) {
 		return err
 	}))
 	for _, id := range rules {
-		assert.True(t, tested[id], "no test name contains rule %s", id)
+		assert.True(t, tested[id], "no test names rule %s", id)
 	}
 }
 
-func TestShortModeCoversSameRules(t *testing.T) {
+func TestRun_ShortModeCoversSameRules(t *testing.T) {
 	fast := map[string]bool{}
 	for _, tc := range allTests() {
 		for _, id := range ruleID.FindAllString(tc.name, -1) {
@@ -84,7 +84,7 @@ func TestShortModeCoversSameRules(t *testing.T) {
 	}
 }
 
-func TestEachTestRunsOncePerClock(t *testing.T) {
+func TestRun_EachTestRunsOncePerClock(t *testing.T) {
 	want, got := map[string]clock{}, map[string]clock{}
 	for _, tc := range allTests() {
 		require.NotContains(t, want, tc.name, "duplicate test name")

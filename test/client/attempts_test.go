@@ -14,7 +14,9 @@ import (
 )
 
 // A hung handler blocks an ordering key until an operator sets a maximum attempt duration.
-func TestR8_NewLimitEndsHungHandler(t *testing.T) {
+//
+// Rules: R8
+func TestAttempts_NewLimitEndsHungHandler(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	c := w.dial(t, w.addr)

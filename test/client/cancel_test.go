@@ -11,7 +11,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestS14_Cancel(t *testing.T) {
+// Rules: S14
+func TestCancel(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	c := w.dial(t, w.addr)
@@ -48,7 +49,8 @@ func TestS14_Cancel(t *testing.T) {
 	}
 }
 
-func TestE7_AnExpiredMessageIsNeverDelivered(t *testing.T) {
+// Rules: E7
+func TestCancel_AnExpiredMessageIsNeverDelivered(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	c := w.dial(t, w.addr)

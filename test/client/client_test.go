@@ -21,7 +21,7 @@ import (
 
 const hangTimeout = 30 * time.Second
 
-func TestWorkerSettlesEveryMessage(t *testing.T) {
+func TestClient_WorkerSettlesEveryMessage(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	c := w.dial(t, w.addr)
@@ -96,7 +96,8 @@ func TestWorkerSettlesEveryMessage(t *testing.T) {
 	}
 }
 
-func TestS7_NoLossOrDuplicationAcrossDisconnects(t *testing.T) {
+// Rules: S7
+func TestClient_NoLossOrDuplicationAcrossDisconnects(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	direct := w.dial(t, w.addr)
@@ -164,7 +165,8 @@ func (w *fixture) shorten(t *testing.T, claims []storage.Claimed) {
 	}
 }
 
-func TestS2_StaleSettlementIsRejected(t *testing.T) {
+// Rules: S2
+func TestClient_StaleSettlementIsRejected(t *testing.T) {
 	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	id := w.fill(t, c, 1)[0]
@@ -182,7 +184,8 @@ func TestS2_StaleSettlementIsRejected(t *testing.T) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, w.message(t, id).GetState())
 }
 
-func TestC13_ResponseAboveDefaultGRPCLimit(t *testing.T) {
+// Rules: C13
+func TestClient_ResponseAboveDefaultGRPCLimit(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	c := w.dial(t, w.addr)
@@ -200,7 +203,7 @@ func TestC13_ResponseAboveDefaultGRPCLimit(t *testing.T) {
 	require.LessOrEqual(t, server.MaxPayloadLimit+1<<20, queuebox.DefaultMaxResponseBytes, "the default limit must fit the largest possible response")
 }
 
-func TestServerErrorsAreTyped(t *testing.T) {
+func TestClient_ServerErrorsAreTyped(t *testing.T) {
 	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	_, err := c.Enqueue(t.Context(), "", queuebox.NewMessage{})

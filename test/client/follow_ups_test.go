@@ -11,7 +11,9 @@ import (
 
 // The connection drops after a completion commits but before its response arrives. The retried
 // request must return the IDs of the original follow-up messages without enqueuing duplicates.
-func TestS10_RetryDoesNotDuplicateFollowUps(t *testing.T) {
+//
+// Rules: S10
+func TestFollowUps_RetryDoesNotDuplicateFollowUps(t *testing.T) {
 	w := newFixture(t)
 	c := w.dial(t, w.proxy.Addr())
 	w.fill(t, c, 1)
@@ -38,7 +40,8 @@ func TestS10_RetryDoesNotDuplicateFollowUps(t *testing.T) {
 	}
 }
 
-func TestS10_ReusedFollowUpKeyKeepsClaim(t *testing.T) {
+// Rules: S10
+func TestFollowUps_ReusedFollowUpKeyKeepsClaim(t *testing.T) {
 	w := newFixture(t)
 	c := w.dial(t, w.addr)
 	w.fill(t, c, 1)

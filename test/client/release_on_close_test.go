@@ -15,7 +15,9 @@ import (
 
 // The server ends only the leases that were last renewed on the stream, and it ends them on any
 // close. The worker must therefore renew on the stream and keep it open while it shuts down (K7).
-func TestT3_ReleaseOnCloseKeepsTheStreamForRunningHandlers(t *testing.T) {
+//
+// Rules: T3
+func TestReleaseOnClose_KeepsTheStreamForRunningHandlers(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	c := w.dial(t, w.addr, queuebox.WithDialOptions(grpc.WithChainUnaryInterceptor(

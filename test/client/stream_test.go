@@ -47,7 +47,8 @@ func (w *fixture) hasUnfinished(t *testing.T) bool {
 	return err != nil || len(resp.GetMessages()) > 0
 }
 
-func TestK7_StreamShutdownUsesNoAttempt(t *testing.T) {
+// Rules: K7
+func TestStream_ShutdownUsesNoAttempt(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	c := w.dial(t, w.addr)
@@ -76,7 +77,8 @@ func TestK7_StreamShutdownUsesNoAttempt(t *testing.T) {
 	}
 }
 
-func TestT3_BrokenStreamsLoseNoMessages(t *testing.T) {
+// Rules: T3
+func TestStream_BrokenStreamsLoseNoMessages(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: reconnects many times")
 	}

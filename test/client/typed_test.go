@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/server/servertest"
 )
 
-func TestK11_TypedQueuesShareAWorker(t *testing.T) {
+// Rules: K11
+func TestTyped_QueuesShareAWorker(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	client := servertest.NewClient(t)
@@ -47,7 +48,9 @@ func TestK11_TypedQueuesShareAWorker(t *testing.T) {
 }
 
 // The server, gRPC and the client each reject one of these sizes.
-func TestK13_AnyOversizedPayloadIsTooLarge(t *testing.T) {
+//
+// Rules: K13
+func TestTyped_AnyOversizedPayloadIsTooLarge(t *testing.T) {
 	ctx, client := t.Context(), servertest.NewClient(t)
 	_, err := client.Enqueue(ctx, "q", queuebox.NewMessage{})
 	require.NoError(t, err)

@@ -23,7 +23,7 @@ func (l logChannel) Write(line []byte) (int, error) {
 
 func shortPolls(c *server.Config) { c.MaxWait = 10 * time.Millisecond }
 
-func TestWorkerWarnsAboutUnknownQueue(t *testing.T) {
+func TestUnknownQueue_WorkerWarnsAboutUnknownQueue(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, shortPolls)
 	c := w.dial(t, w.addr)
@@ -51,7 +51,7 @@ func TestWorkerWarnsAboutUnknownQueue(t *testing.T) {
 	}
 }
 
-func TestClaimWarnsAboutUnknownQueue(t *testing.T) {
+func TestUnknownQueue_ClaimWarnsAboutUnknownQueue(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	lines := make(logChannel, 100)

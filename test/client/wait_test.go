@@ -16,7 +16,8 @@ import (
 	"github.com/queuebox/queuebox/server/authn"
 )
 
-func TestM3_Wait(t *testing.T) {
+// Rules: M3
+func TestWait(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, func(c *server.Config) { c.MaxWaiters = 1 }) // leaves no room for Wait
 	lines := make(logChannel, 1000)
@@ -54,7 +55,9 @@ func TestM3_Wait(t *testing.T) {
 }
 
 // A producer's wait must survive the replacement of its token.
-func TestM3_WaitRetriesWithANewToken(t *testing.T) {
+//
+// Rules: M3
+func TestWait_RetriesWithANewToken(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	secret, err := authn.CreateToken(path, "producer", []auth.Grant{{Role: auth.Producer, Pattern: "q"}}, time.Time{})

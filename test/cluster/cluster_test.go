@@ -17,7 +17,9 @@ import (
 )
 
 // A cluster grows from one shard to two, moves a queue and loses a shard's primary, all under load.
-func TestD4D9O1AddShardMoveQueueAndFailOver_Torture(t *testing.T) {
+//
+// Rules: D4, D9, O1
+func TestCluster_AddShardMoveQueueAndFailOver_Torture(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, dbserver.Options{}, 3)
 	a, b := c.startReplica(t), c.startReplica(t)
@@ -38,7 +40,9 @@ func TestD4D9O1AddShardMoveQueueAndFailOver_Torture(t *testing.T) {
 }
 
 // Each shard fails in turn. One of them is the database's primary shard, and one holds the catalog.
-func TestD3OneShardDown_Torture(t *testing.T) {
+//
+// Rules: D3
+func TestCluster_OneShardDown_Torture(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, dbserver.Options{}, 1, 1)
 	replica := c.startReplica(t)
@@ -65,7 +69,9 @@ func TestD3OneShardDown_Torture(t *testing.T) {
 
 // A MongoDB transaction outlives the connection of its client and keeps its locks. Another replica
 // must abort it.
-func TestD4ReplicaKilledInTransaction_Torture(t *testing.T) {
+//
+// Rules: D4
+func TestCluster_ReplicaKilledInTransaction_Torture(t *testing.T) {
 	t.Parallel()
 	const lease = time.Second
 	// With this limit, MongoDB does not abort the transaction itself during the test.

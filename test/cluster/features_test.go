@@ -24,7 +24,7 @@ import (
 
 // A webhook passes through a source and a router to a destination and to a Go worker. The router's
 // transaction spans both shards. The console then shows the result.
-func TestRelayWorkerAndConsole(t *testing.T) {
+func TestFeatures_RelayWorkerAndConsole(t *testing.T) {
 	t.Parallel()
 	const event = "order 17 was paid"
 	var posted, handled atomic.Value // the body that the endpoint received; the id that the worker received

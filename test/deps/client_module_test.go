@@ -10,7 +10,7 @@ import (
 )
 
 // A program that imports only the client must not inherit the server's dependencies.
-func TestClientOnlyProgramHasNoServerDependencies(t *testing.T) {
+func TestClient_OnlyProgramHasNoServerDependencies(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: go mod tidy may download the test dependencies of gRPC")
 	}

@@ -92,13 +92,13 @@ func standard(path string) bool {
 
 func ours(suffix string) string { return module + "/" + suffix }
 
-func TestStorageUsesTheStandardLibraryOnly(t *testing.T) {
+func TestDeps_StorageUsesTheStandardLibraryOnly(t *testing.T) {
 	for _, p := range list(t, "-deps", "./storage") {
 		require.True(t, p.Standard || p.ImportPath == ours("storage"), "package storage depends on %s", p.ImportPath)
 	}
 }
 
-func TestStorageHelpersAreIndependentOfServerAndBackends(t *testing.T) {
+func TestDeps_StorageHelpersAreIndependentOfServerAndBackends(t *testing.T) {
 	requireNone(t, list(t, "./internal/intercept", "./internal/observe", "./internal/storeop", "./internal/wireid"),
 		"it must use only the storage interfaces",
 		append(drivers(), ours("server"), ours("gen"), ours("storage/internal"))...)
@@ -109,7 +109,7 @@ func drivers() []string {
 	return []string{"github.com/jackc/pgx", "modernc.org/sqlite", "github.com/go-sql-driver/mysql", "github.com/microsoft/go-mssqldb", "go.mongodb.org/mongo-driver"}
 }
 
-func TestServerImportsNoBackend(t *testing.T) {
+func TestDeps_ServerImportsNoBackend(t *testing.T) {
 	packages := slices.DeleteFunc(list(t, "./server/..."), func(p pkg) bool {
 		return within(p.ImportPath, ours("server/servertest"), ours("server/internal/replica/replicatest"))
 	})
@@ -121,7 +121,7 @@ func TestServerImportsNoBackend(t *testing.T) {
 	}
 }
 
-func TestBackendsAreIndependent(t *testing.T) {
+func TestDeps_BackendsAreIndependent(t *testing.T) {
 	wire := []string{ours("gen"), ours("server"), ours("storage/backends"), "google.golang.org/grpc", "google.golang.org/protobuf"}
 	own := map[string][]string{
 		"postgres": {"github.com/jackc/pgx"},
@@ -152,7 +152,7 @@ func TestBackendsAreIndependent(t *testing.T) {
 	}
 }
 
-func TestBackendTestsUseNoOtherBackend(t *testing.T) {
+func TestDeps_BackendTestsUseNoOtherBackend(t *testing.T) {
 	for engine, foreign := range map[string][]string{
 		"postgres": {"modernc.org/sqlite", ours("storage/sqlite")},
 		"sqlite":   {"github.com/jackc/pgx", ours("storage/postgres")},
@@ -179,7 +179,7 @@ func TestClientDependencies(t *testing.T) {
 }
 
 // Only pgxtx depends on pgx. With sqltx, the application chooses the driver.
-func TestClientTxHelperDependencies(t *testing.T) {
+func TestDeps_ClientTxHelperDependencies(t *testing.T) {
 	requireNone(t, list(t, ours("client/go/sqltx"), ours("client/go/internal/...")), "the application chooses the driver",
 		append(drivers(), ours("storage"), ours("server"))...)
 	requireNone(t, list(t, ours("client/go/pgxtx")), "pgxtx may use only pgx and the client",
@@ -195,12 +195,12 @@ func TestClientTxHelperDependencies(t *testing.T) {
 	}
 }
 
-func TestLibrariesDoNotImportTheOpenTelemetrySDK(t *testing.T) {
+func TestDeps_LibrariesDoNotImportTheOpenTelemetrySDK(t *testing.T) {
 	requireNone(t, list(t, ours("client/go/..."), "./server/..."), "the application provides the SDK",
 		"go.opentelemetry.io/otel/sdk", "go.opentelemetry.io/otel/exporters")
 }
 
-func TestOnlyCommandsAndTestsOpenABackend(t *testing.T) {
+func TestDeps_OnlyCommandsAndTestsOpenABackend(t *testing.T) {
 	for _, p := range list(t, "./...") {
 		if within(p.ImportPath, ours("cmd"), ours("test/testutil/testdb"), ours("test/e2e"), ours("bench")) {
 			continue
@@ -209,7 +209,7 @@ func TestOnlyCommandsAndTestsOpenABackend(t *testing.T) {
 	}
 }
 
-func TestBinariesExcludeTestCode(t *testing.T) {
+func TestDeps_BinariesExcludeTestCode(t *testing.T) {
 	binaries := slices.DeleteFunc(list(t, "./..."), func(p pkg) bool {
 		return p.Name != "main" || p.ImportPath == ours("test/testutil/withmongodb") // it only starts test servers
 	})
@@ -220,7 +220,7 @@ func TestBinariesExcludeTestCode(t *testing.T) {
 		"github.com/cloudevents")
 }
 
-func TestLibrariesExcludeTestCode(t *testing.T) {
+func TestDeps_LibrariesExcludeTestCode(t *testing.T) {
 	packages := list(t, "./cmd/...", "./server/...", "./internal/...", ours("client/go/..."))
 	packages = slices.DeleteFunc(packages, func(p pkg) bool {
 		return p.ImportPath == ours("server/internal/replica/replicatest")
@@ -231,7 +231,7 @@ func TestLibrariesExcludeTestCode(t *testing.T) {
 
 // The comparison benchmark must use only the public API. The test reads the source, because go list
 // would download the dependencies of these modules.
-func TestOtherModulesImportNoServerOrTestCode(t *testing.T) {
+func TestDeps_OtherModulesImportNoServerOrTestCode(t *testing.T) {
 	for _, dir := range []string{"bench/cmd/queuebox-bench", "client/go/gormtx"} {
 		requireNoImport(t, dir, ours("server"), ours("storage"), ours("internal"), ours("test"), "github.com/stretchr/testify", "pgregory.net/rapid")
 	}
@@ -255,7 +255,7 @@ func requireNoImport(t *testing.T, dir string, trees ...string) {
 }
 
 // The comparison benchmark depends on other queues, so it must remain a separate module.
-func TestComparisonBenchmarkIsASeparateModule(t *testing.T) {
+func TestDeps_ComparisonBenchmarkIsASeparateModule(t *testing.T) {
 	packages := list(t, "./...")
 	requireNone(t, packages, "it belongs to the module bench/cmd/queuebox-bench", "github.com/riverqueue/river", ours("bench/cmd/queuebox-bench"))
 	for _, p := range packages {
@@ -280,7 +280,7 @@ var layers = [][]string{
 	{"replica"},
 }
 
-func TestLayersImportOnlyLowerLayers(t *testing.T) {
+func TestDeps_LayersImportOnlyLowerLayers(t *testing.T) {
 	allowed := []string{ours("server/auth"), ours("server/options")}
 	for _, row := range layers {
 		var dirs []string
@@ -299,7 +299,7 @@ func TestLayersImportOnlyLowerLayers(t *testing.T) {
 	}
 }
 
-func TestEveryInternalPackageIsALayerOrATransport(t *testing.T) {
+func TestDeps_EveryInternalPackageIsALayerOrATransport(t *testing.T) {
 	known := slices.Concat(append(layers, []string{"compression", "connlimit", "console", "grpcapi", "httpapi"})...)
 	for _, p := range list(t, "./server/internal/...") {
 		name, _, _ := strings.Cut(strings.TrimPrefix(p.ImportPath, ours("server/internal/")), "/")
@@ -307,7 +307,7 @@ func TestEveryInternalPackageIsALayerOrATransport(t *testing.T) {
 	}
 }
 
-func TestLayersAreIndependentOfTransports(t *testing.T) {
+func TestDeps_LayersAreIndependentOfTransports(t *testing.T) {
 	const top = "./server/internal/replica"
 	requireNone(t, list(t, top), "transport types belong in grpcapi", "google.golang.org/grpc", "connectrpc.com/connect", ours("gen"))
 	// Only the Prometheus client may import protobuf, which it needs for its own data model.
@@ -322,7 +322,7 @@ func TestLayersAreIndependentOfTransports(t *testing.T) {
 }
 
 // A transport that used the store or the catalog would bypass authorization.
-func TestTransportsOnlyConvert(t *testing.T) {
+func TestDeps_TransportsOnlyConvert(t *testing.T) {
 	requireNone(t, list(t, "./server/internal/connlimit"), "connlimit only manages connections", ours("server"), ours("storage"))
 	for _, imported := range imports(t, "./server/internal/grpcapi/...") {
 		below := within(imported, ours("server/internal/store"), ours("server/internal/catalog"))
@@ -335,7 +335,7 @@ func TestTransportsOnlyConvert(t *testing.T) {
 	}
 }
 
-func TestRelayIsIndependentOfTransportsAndProtocols(t *testing.T) {
+func TestDeps_RelayIsIndependentOfTransportsAndProtocols(t *testing.T) {
 	requireNone(t, list(t, "./server/relay/..."), "the relay calls the broker directly", "google.golang.org/grpc", ours("gen"))
 	for _, p := range list(t, "./...") {
 		if p.Name == "main" || within(p.ImportPath, ours("test"), ours("bench")) {

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestProductionCodeIsPlain checks that the production code of every module has one action per line.
-func TestProductionCodeIsPlain(t *testing.T) {
+// TestPlain_ProductionCodeIsPlain checks that the production code of every module has one action per line.
+func TestPlain_ProductionCodeIsPlain(t *testing.T) {
 	t.Parallel()
 	root := os.DirFS("../..")
 	var found []string
@@ -40,7 +40,7 @@ func TestProductionCodeIsPlain(t *testing.T) {
 	}
 }
 
-func TestPlainCodeRules(t *testing.T) {
+func TestPlain_CodeRules(t *testing.T) {
 	t.Parallel()
 	for statement, plain := range map[string]bool{
 		"if err := f(); err != nil {}":   true,

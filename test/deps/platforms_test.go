@@ -22,10 +22,10 @@ type importerFunc func(path string) (*types.Package, error)
 
 func (f importerFunc) Import(path string) (*types.Package, error) { return f(path) }
 
-// TestTypeChecksOnOtherPlatforms type-checks every module, including tests and benchmarks, for
+// TestPlatforms_TypeChecksOnOtherPlatforms type-checks every module, including tests and benchmarks, for
 // macOS and Windows. Cross-compiling the dependencies would take minutes; this takes seconds
 // because it skips their function bodies.
-func TestTypeChecksOnOtherPlatforms(t *testing.T) {
+func TestPlatforms_TypeChecksOnOtherPlatforms(t *testing.T) {
 	need.Slow(t, "parses all dependencies")
 	for goos, goarch := range map[string]string{"darwin": "arm64", "windows": "amd64"} {
 		t.Run(goos, func(t *testing.T) {

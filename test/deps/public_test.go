@@ -14,7 +14,7 @@ import (
 )
 
 // A program outside this module cannot name a type of an internal package.
-func TestPublicAPINamesNoInternalType(t *testing.T) {
+func TestPublic_APINamesNoInternalType(t *testing.T) {
 	var found []string
 	for _, p := range list(t, "./server/...", "./storage/...") {
 		if strings.Contains(p.ImportPath, "/internal/") {

@@ -16,9 +16,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestExportedCommentsCiteNoRules keeps rule ids, which mean nothing to a user, out of the
+// TestComments_ExportedCommentsCiteNoRules keeps rule ids, which mean nothing to a user, out of the
 // documentation of public Go packages.
-func TestExportedCommentsCiteNoRules(t *testing.T) {
+func TestComments_ExportedCommentsCiteNoRules(t *testing.T) {
 	ids := slices.Concat(ruleIDs(t, ruleDefinition, contractPage), ruleIDs(t, ruleDefinition, behaviorPage))
 	ruleID := regexp.MustCompile(`\b(` + strings.Join(ids, "|") + `)\b`)
 

@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestA13CurlTutorial(t *testing.T) {
+// Rules: A13
+func TestCurl_Tutorial(t *testing.T) {
 	need.Program(t, "curl")
 	need.Program(t, "jq")
 	address, httpAddress := e2e.FreeAddr(t), e2e.FreeAddr(t)

@@ -204,7 +204,7 @@ func messageID(t *testing.T, response string) string {
 	return id
 }
 
-func TestRepairGuideWithGrpcurl(t *testing.T) {
+func TestGrpcurl_RepairGuideWithGrpcurl(t *testing.T) {
 	need.Slow(t, "downloads and builds grpcurl")
 	need.Program(t, "jq")
 	const guide = "docs/guides/dead-letters.md"
@@ -230,7 +230,7 @@ func TestRepairGuideWithGrpcurl(t *testing.T) {
 	require.Equal(t, int64(3), left.GetGroups()[0].GetMessageCount())
 }
 
-func TestRepairGuideOnASecuredServer(t *testing.T) {
+func TestGrpcurl_RepairGuideOnASecuredServer(t *testing.T) {
 	need.Slow(t, "downloads and builds grpcurl")
 	need.Program(t, "jq")
 	need.Program(t, "openssl")

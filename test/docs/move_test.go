@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestMoveAQueueGuide(t *testing.T) {
+func TestMove_AQueueGuide(t *testing.T) {
 	t.Parallel()
 	d := newDrill(t, "", filepath.Dir(need.Program(t, "jq")))
 	d.page = "docs/guides/move-a-queue.md"

@@ -29,7 +29,7 @@ import (
 // hangTimeout limits each wait. It only detects hangs.
 const hangTimeout = 2 * time.Minute
 
-func TestPostgresRecoveryGuide(t *testing.T) {
+func TestRecovery_PostgresRecoveryGuide(t *testing.T) {
 	t.Parallel()
 	first := dbserver.StartPostgres(t, dbserver.Options{Settings: map[string]string{"wal_level": "logical"}})
 	second := first.Clone(t)
@@ -49,7 +49,7 @@ func TestPostgresRecoveryGuide(t *testing.T) {
 	d.finish()
 }
 
-func TestMySQLRecoveryGuide(t *testing.T) {
+func TestRecovery_MySQLRecoveryGuide(t *testing.T) {
 	t.Parallel()
 	t.Run("mariadb", func(t *testing.T) {
 		t.Parallel()
@@ -93,7 +93,7 @@ func followMySQLGuide(t *testing.T, first, second *dbserver.Server, failover str
 
 // The test restores a backup of a busy replica set, moves the data to a sharded cluster, and
 // restores a backup there.
-func TestMongoDBRecoveryGuide(t *testing.T) {
+func TestRecovery_MongoDBRecoveryGuide(t *testing.T) {
 	t.Parallel()
 	// Dropping the collection waits until MongoDB aborts the transactions of the killed server.
 	o := dbserver.Options{Settings: map[string]string{"transactionLifetimeLimitSeconds": "6"}}
@@ -122,7 +122,7 @@ func TestMongoDBRecoveryGuide(t *testing.T) {
 	d.finish()
 }
 
-func TestSQLiteRecoveryGuide(t *testing.T) {
+func TestRecovery_SQLiteRecoveryGuide(t *testing.T) {
 	need.Slow(t, "copies a 100 MB database")
 	t.Parallel()
 	d := newDrill(t, "sqlite", filepath.Dir(need.Program(t, "sqlite3")))

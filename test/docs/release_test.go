@@ -15,7 +15,7 @@ import (
 )
 
 // A user who has only the release files follows the installation guide and then the README.
-func TestReadmeFromReleaseFiles(t *testing.T) {
+func TestRelease_ReadmeFromReleaseFiles(t *testing.T) {
 	need.Slow(t, "builds a release with every SDK")
 	for _, tool := range []string{"goreleaser", "syft", "git", "make", "python3", "npm", "mvn"} {
 		need.Program(t, tool)

@@ -19,9 +19,9 @@ var (
 	ruleCitation   = regexp.MustCompile(`\b((?:CF|CP|DB|RL|RT|OB|IN|SC|[A-Z])\d{1,2})\b`)
 )
 
-// TestEachRuleIsDefinedOnce checks that an id leads to one rule, and that every note on the page of
+// TestRules_EachRuleIsDefinedOnce checks that an id leads to one rule, and that every note on the page of
 // current behavior belongs to a rule of the contract.
-func TestEachRuleIsDefinedOnce(t *testing.T) {
+func TestRules_EachRuleIsDefinedOnce(t *testing.T) {
 	pages := []string{contractPage, behaviorPage}
 	definedIn := map[string]string{}
 	for _, page := range pages {

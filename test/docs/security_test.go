@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestEverySecurityPromiseNamesExistingTests(t *testing.T) {
+func TestSecurity_EverySecurityPromiseNamesExistingTests(t *testing.T) {
 	exists, declaration, repo := map[string]bool{}, regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)\w+)\(`), os.DirFS(root)
 	require.NoError(t, fs.WalkDir(repo, ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {

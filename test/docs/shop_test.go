@@ -42,7 +42,7 @@ func (s shop) script(kind string) string {
 	return strings.ReplaceAll(snippets(s.t, s.page, kind), "go run ./examples/clienttx", "./clienttx")
 }
 
-func TestClientTransactionGuide(t *testing.T) {
+func TestShop_ClientTransactionGuide(t *testing.T) {
 	s := openShop(t, "docs/guides/client-transactions.md")
 	source := readFile(t, "examples/clienttx/main.go")
 	for line := range strings.Lines(snippets(t, s.page, "excerpt")) {

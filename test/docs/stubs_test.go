@@ -34,7 +34,7 @@ func generateStubs(t *testing.T, lang string) string {
 	return dir
 }
 
-func TestStubsAreGenerated(t *testing.T) {
+func TestStubs_AreGenerated(t *testing.T) {
 	for _, c := range []struct{ lang, file, pattern string }{
 		{"csharp", "Generated/WorkerServiceGrpc.cs", `(?s)namespace QueueBox\.V1.*class WorkerServiceClient`},
 		{"php", "generated/Queuebox/V1/WorkerServiceClient.php", "class WorkerServiceClient"},
@@ -58,7 +58,7 @@ func rubyStubs(t *testing.T) (dir, ruby string) {
 	return dir, ruby
 }
 
-func TestStubsProcessAMessage(t *testing.T) {
+func TestStubs_ProcessAMessage(t *testing.T) {
 	dir, ruby := rubyStubs(t)
 	server := e2e.SQLite(t).Start(t)
 	program := strings.ReplaceAll(snippets(t, stubsGuide, "ruby"), defaultAddress, server.Addr)

@@ -110,7 +110,7 @@ func TestEraseGuide(t *testing.T) {
 }
 
 // Like Neon, the database runs without fsync and offers no superuser.
-func TestManagedDatabaseGuide(t *testing.T) {
+func TestTasks_ManagedDatabaseGuide(t *testing.T) {
 	t.Parallel()
 	const guide = "docs/guides/managed-databases.md"
 	postgres := dbserver.StartPostgres(t, dbserver.Options{Settings: map[string]string{"fsync": "off"}})

@@ -72,7 +72,9 @@ func badFollowUps(c *Client, m *queueboxv1.ClaimedMessage, maxPayload int) []bad
 
 // A completion with an invalid follow-up must leave the database unchanged. The tests of package
 // server check the validation of every RPC.
-func TestS10BadFollowUpsChangeNothing(t *testing.T) {
+//
+// Rules: S10
+func TestBadInput_BadFollowUpsChangeNothing(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const maxPayload = 64 << 10
 		c := db.Start(t, fmt.Sprintf("--max-payload-bytes=%d", maxPayload)).Client(t)
@@ -98,7 +100,7 @@ func TestS10BadFollowUpsChangeNothing(t *testing.T) {
 }
 
 // Values exactly at their limits must be accepted.
-func TestInputsAtTheLimitAreAccepted(t *testing.T) {
+func TestBadInput_InputsAtTheLimitAreAccepted(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		const maxPayload = 64 << 10
 		c := db.Start(t, fmt.Sprintf("--max-payload-bytes=%d", maxPayload)).Client(t)

@@ -22,7 +22,7 @@ const maxBatchedStatements = 0.3
 
 // Although each message takes three unary RPCs, batching must keep the average below one SQL
 // statement per message.
-func TestBatchingReducesStatements(t *testing.T) {
+func TestBatching_ReducesStatements(t *testing.T) {
 	for name, tc := range map[string]struct {
 		args []string
 		key  func(caller int) string
@@ -94,7 +94,9 @@ func TestBatchingReducesStatements(t *testing.T) {
 
 // Three of 100 concurrent Complete requests are invalid: one has a stale token, one names an
 // unknown message and one is malformed. Each must get its own error, and the rest must succeed.
-func TestS11ConcurrentCallersGetIndependentResults(t *testing.T) {
+//
+// Rules: S11
+func TestBatching_ConcurrentCallersGetIndependentResults(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		enqueueMany(t, c, "q", 99)
@@ -158,7 +160,9 @@ type latencyCheck func(took, limit time.Duration)
 func blockedThreshold(alone time.Duration) time.Duration { return 1500*time.Millisecond + 4*alone }
 
 // An idempotency key locked by an open transaction blocks only the request that uses that key.
-func TestE6LockedIdempotencyKeyDoesNotBlockOthers(t *testing.T) {
+//
+// Rules: E6
+func TestBatching_LockedIdempotencyKeyDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	onRowLockEngines(t, func(t *testing.T, db *Database, check latencyCheck) {
 		c := db.Start(t).Client(t)
@@ -206,7 +210,9 @@ func TestE6LockedIdempotencyKeyDoesNotBlockOthers(t *testing.T) {
 }
 
 // A locked ordering key must not block enqueues or settlements for other keys.
-func TestE6LockedOrderingKeyDoesNotBlockOthers(t *testing.T) {
+//
+// Rules: E6
+func TestBatching_LockedOrderingKeyDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	const n = 64
 	onRowLockEngines(t, func(t *testing.T, db *Database, check latencyCheck) {
@@ -269,7 +275,9 @@ func slowestOf(t *testing.T, n int, call func(i int) error) time.Duration {
 }
 
 // A locked message row blocks only the renewal and settlement of that message.
-func TestS13LockedRowDoesNotBlockOthers(t *testing.T) {
+//
+// Rules: S13
+func TestBatching_LockedRowDoesNotBlockOthers(t *testing.T) {
 	for _, key := range []string{"", "key"} {
 		t.Run("ordering key "+key, func(t *testing.T) {
 			onRowLockEngines(t, func(t *testing.T, db *Database, check latencyCheck) {

@@ -133,7 +133,9 @@ func (w formWorker) start(t *testing.T, starts chan<- handlerStart) (kill func()
 // Worker processes of all three claim forms share a queue with ordering keys and are killed at
 // random. Each message's row must be written once and in key order (CF1, CF4, O1), and only the
 // crash of a row-lock worker may leave the attempt uncounted (CF3).
-func TestCF3_ClaimFormsSurviveWorkerCrash_Torture(t *testing.T) {
+//
+// Rules: CF3
+func TestClaimForms_SurviveWorkerCrash_Torture(t *testing.T) {
 	need.Slow(t, "kills worker processes")
 	t.Parallel()
 	engines := enginesWhere(func(e *Engine) bool { return e.Name == EnginePostgres || e.Name == EngineMySQL })

@@ -26,7 +26,8 @@ func sameClaims(t *testing.T, want, got *queueboxv1.ClaimResponse) {
 	}
 }
 
-func TestC14ClaimID(t *testing.T) {
+// Rules: C14
+func TestClaimID(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, shortLeases)
 		c := s.Client(t)
@@ -59,7 +60,9 @@ func TestC14ClaimID(t *testing.T) {
 
 // After a replica is killed, retrying a Claim request with the same claim id on another replica
 // must return the original claims.
-func TestC14ReplayOnAnotherReplica(t *testing.T) {
+//
+// Rules: C14
+func TestClaimid_ReplayOnAnotherReplica(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)

@@ -39,7 +39,9 @@ func openAsClient(t *testing.T, db *Database) *sql.DB {
 // Both replicas must see the enqueues and completions that client transactions commit. Every
 // message of an ordering key must be delivered, whether or not the enqueuing transaction sends a
 // notification.
-func TestE12OverTwoServers(t *testing.T) {
+//
+// Rules: E12
+func TestClientTransaction_OverTwoServers(t *testing.T) {
 	EachSQLParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t, shortLeases).Client(t), db.Start(t, shortLeases).Client(t)
 		conn := openAsClient(t, db)
@@ -93,7 +95,9 @@ func TestE12OverTwoServers(t *testing.T) {
 
 // An application may commit queue operations in its own transaction while no server is running. The
 // next server to start must process them.
-func TestD4AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
+//
+// Rules: D4
+func TestClientTransaction_AKilledServerLeavesMarksForTheNextOne(t *testing.T) {
 	EachSQLParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)
 		c := first.Client(t)
@@ -149,7 +153,9 @@ func commitStatement(t *testing.T, db *sql.DB, statement string, args ...any) (n
 
 // SQLite accepts invalid UTF-8 from a client transaction, SQL Server's driver replaces it, and the
 // other engines reject it. In every case later messages must be delivered and the API must return valid text.
-func TestE12InvalidUTF8(t *testing.T) {
+//
+// Rules: E12
+func TestClientTransaction_InvalidUTF8(t *testing.T) {
 	EachSQLParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		enqueue(t, c, "q", "first")
@@ -231,7 +237,9 @@ func replaceInvalidUTF8(args []any) []any {
 
 // If an open client transaction has locked a message, Cancel and RevokeClaim must report the lock
 // rather than a database outage.
-func TestE12LockedClaimErrorNamesTheTransaction(t *testing.T) {
+//
+// Rules: E12
+func TestClientTransaction_LockedClaimErrorNamesTheTransaction(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
 	c := db.Start(t, shortLeases).Client(t)

@@ -13,7 +13,9 @@ import (
 )
 
 // PostgreSQL's clock runs an hour ahead and is then corrected. No message may wait for that hour.
-func TestD20DatabaseClockIsSetBack(t *testing.T) {
+//
+// Rules: D20
+func TestClock_DatabaseClockIsSetBack(t *testing.T) {
 	t.Parallel()
 	need.Engine(t, EnginePostgres)
 	pg := dbserver.StartPostgres(t, dbserver.Options{FakeClock: true})

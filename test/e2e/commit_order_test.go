@@ -17,7 +17,9 @@ import (
 
 // Eight writers enqueue each new version of a row while they hold the row's lock. The first
 // versions accumulate before any replica runs, and each replica is killed once.
-func TestO10VersionsOfLockedRowsArriveInOrder_Torture(t *testing.T) {
+//
+// Rules: O10
+func TestCommitOrder_VersionsOfLockedRowsArriveInOrder_Torture(t *testing.T) {
 	need.Slow(t, "load with server crashes")
 	EachConcurrently(t, func(t *testing.T, db *Database) {
 		total := need.Size(400, 10_000)
@@ -144,7 +146,8 @@ func (l *versionLog) await(t *testing.T, n int) {
 	}
 }
 
-func TestO10RequestsDoNotOvertakeCommittedTransactions(t *testing.T) {
+// Rules: O10
+func TestCommitOrder_RequestsDoNotOvertakeCommittedTransactions(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		app, c := newApplication(t, db), db.Start(t).Client(t)
 		second := &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("second"), OrderingKey: "key"}

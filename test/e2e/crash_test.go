@@ -269,12 +269,14 @@ func (r *crashRun) waitForProgress(t *testing.T) {
 // reclaimed promptly after its lease expires.
 const maxBacklog = 40
 
-// TestD4O1O5O9Crash_Torture repeatedly kills servers under load, sometimes just after a proxy drops the
+// TestCrash_Torture repeatedly kills servers under load, sometimes just after a proxy drops the
 // response to a COMMIT. No message may be lost, duplicated or stuck. Attempt counts must be exact,
 // and each ordering key must be delivered one message at a time, in order.
 //
 // QUEUEBOX_TEST_KILLS sets the number of kills and QUEUEBOX_TEST_SEED the random seed.
-func TestD4O1O5O9Crash_Torture(t *testing.T) { // not parallel: its load would starve tests that use short leases
+//
+// Rules: D4, O1, O5, O9
+func TestCrash_Torture(t *testing.T) { // not parallel: its load would starve tests that use short leases
 	need.Slow(t, "kills the server repeatedly")
 	kills := int(envUint(t, "QUEUEBOX_TEST_KILLS", need.Size[uint64](9, 50)))
 	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))

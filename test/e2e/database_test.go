@@ -39,7 +39,9 @@ func health(t *testing.T, c *Client) healthpb.HealthCheckResponse_ServingStatus 
 
 // During a database outage, calls return UNAVAILABLE. Afterward, the server recovers with messages
 // and leases intact.
-func TestD3DatabaseOutage(t *testing.T) {
+//
+// Rules: D3
+func TestDatabase_Outage(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), databaseOutage)
 }
@@ -142,9 +144,11 @@ func databaseOutage(t *testing.T, db *Database) {
 	}
 }
 
-// TestD3SessionsKilledUnderLoad repeatedly terminates the server's database sessions, as a database
+// TestDatabase_SessionsKilledUnderLoad repeatedly terminates the server's database sessions, as a database
 // restart would, while producers enqueue.
-func TestD3SessionsKilledUnderLoad(t *testing.T) {
+//
+// Rules: D3
+func TestDatabase_SessionsKilledUnderLoad(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Name != EngineSQLite }), sessionsKilled)
 }
@@ -197,7 +201,9 @@ func sessionsKilled(t *testing.T, db *Database) {
 }
 
 // An unknown schema version makes a running server unready and prevents a new one from starting.
-func TestD7SchemaVersion(t *testing.T) {
+//
+// Rules: D7
+func TestDatabase_SchemaVersion(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
@@ -217,7 +223,9 @@ func TestD7SchemaVersion(t *testing.T) {
 }
 
 // Engines other than SQLite require the migrate command or --auto-migrate.
-func TestD7UnmigratedDatabase(t *testing.T) {
+//
+// Rules: D7
+func TestDatabase_UnmigratedDatabase(t *testing.T) {
 	t.Parallel()
 	for _, e := range enginesWhere(func(e *Engine) bool { return !e.AutoMigrates }) {
 		t.Run(e.Name, func(t *testing.T) {
@@ -270,7 +278,9 @@ func newRole(t *testing.T, db *Database) string {
 
 // If the connection breaks during COMMIT, the server returns UNAVAILABLE. The client's retry
 // reveals whether the transaction committed.
-func TestD8CommitOutcomeUnknown(t *testing.T) {
+//
+// Rules: D8
+func TestDatabase_CommitOutcomeUnknown(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), commitCut)
 }
@@ -378,7 +388,9 @@ func commitCut(t *testing.T, db *Database) {
 
 // The server refuses to start if the database could lose acknowledged writes. The error names the
 // setting.
-func TestD9UnsafeDurability(t *testing.T) {
+//
+// Rules: D9
+func TestDatabase_UnsafeDurability(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
 	conn := db.Open(t)
@@ -407,7 +419,9 @@ func TestD9UnsafeDurability(t *testing.T) {
 
 // The server must work regardless of the role's default isolation level, time zone and output
 // formats.
-func TestD1C5RoleDefaults(t *testing.T) {
+//
+// Rules: D1, C5
+func TestDatabase_RoleDefaults(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
 	conn := db.Open(t)

@@ -100,7 +100,9 @@ func serveInProcess(t *testing.T, store storage.Store) *Client {
 // A waiting worker must receive messages and claim signals almost immediately if they originate on
 // its own replica, or if notifications between replicas work. Otherwise it must receive them within
 // one second.
-func TestW1W5L1T6Deadlines(t *testing.T) {
+//
+// Rules: W1, W5, L1, T6
+func TestDeadlines(t *testing.T) {
 	const immediate = 50 * time.Millisecond
 	for name, tc := range map[string]struct {
 		twoReplicas, notifies, connected  bool
@@ -181,7 +183,8 @@ func TestW1W5L1T6Deadlines(t *testing.T) {
 	}
 }
 
-func TestW2EmptyWaitDeadline(t *testing.T) {
+// Rules: W2
+func TestDeadlines_EmptyWaitDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := serveInProcess(t, openSQLite(t))
 		enqueue(t, c, "q", "x")

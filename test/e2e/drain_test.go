@@ -18,7 +18,7 @@ import (
 
 // On SIGTERM or SIGINT, the server responds to waiting claims, closes streams cleanly and exits
 // with status 0.
-func TestDrainOnSIGTERM(t *testing.T) {
+func TestDrain_OnSIGTERM(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		for _, sig := range []os.Signal{syscall.SIGTERM, os.Interrupt} {
 			t.Run(sig.String(), func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestDrainOnSIGTERM(t *testing.T) {
 
 // Calls in flight during shutdown either succeed or return UNAVAILABLE. Every acknowledged message
 // survives.
-func TestDrainUnderLoad(t *testing.T) {
+func TestDrain_UnderLoad(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		type outcome struct {
@@ -119,7 +119,7 @@ func TestDrainUnderLoad(t *testing.T) {
 	})
 }
 
-func TestHealthAndReadiness(t *testing.T) {
+func TestDrain_HealthAndReadiness(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)

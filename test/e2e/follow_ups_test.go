@@ -9,7 +9,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestS10S5FollowUpsOverTheWire(t *testing.T) {
+// Rules: S10, S5
+func TestFollowUps_OverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db, shortLeases)
 		stored := inspect(t, db)

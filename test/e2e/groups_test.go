@@ -10,7 +10,9 @@ import (
 )
 
 // A group's limit, a checkpoint and a callback must pass from one replica to the other.
-func TestG1F1CP1GroupAcrossReplicas(t *testing.T) {
+//
+// Rules: G1, F1, CP1
+func TestGroup_AcrossReplicas(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b, ctx := db.Start(t).Client(t), db.Start(t).Client(t), callContext(t)
 		_, err := a.Admin.CreateQueue(ctx, &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{Queue: "q", MaxInFlightPerGroup: new(int32(1))}})
@@ -41,7 +43,9 @@ func TestG1F1CP1GroupAcrossReplicas(t *testing.T) {
 }
 
 // A batch fans out to two queues and joins in a third, while another of the same tenant is aborted.
-func TestF1BatchesAcrossQueuesAndReplicas(t *testing.T) {
+//
+// Rules: F1
+func TestGroups_BatchesAcrossQueuesAndReplicas(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b, ctx := db.Start(t).Client(t), db.Start(t).Client(t), callContext(t)
 		for _, batch := range []string{"aborted", "kept"} {

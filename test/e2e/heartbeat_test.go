@@ -91,7 +91,9 @@ func TestHeartbeat(t *testing.T) {
 
 // Before a connection reaches --max-connection-age, the server must warn its streams that they are
 // about to close, and then end them with status OK. Waiting Claim requests must not be interrupted.
-func TestT5StreamsEndBeforeTheConnection(t *testing.T) {
+//
+// Rules: T5
+func TestHeartbeat_StreamsEndBeforeTheConnection(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--max-connection-age=3s")
 		c := s.Client(t)

@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestM8ConsoleShowsTheTrafficOfStoppedReplicas(t *testing.T) {
+// Rules: M8
+func TestHistory_ConsoleShowsTheTrafficOfStoppedReplicas(t *testing.T) {
 	need.Slow(t, "waits for an interval of the history to end")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		for _, s := range []*Server{db.Start(t), db.Start(t)} {

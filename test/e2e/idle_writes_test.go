@@ -19,7 +19,9 @@ import (
 )
 
 // An idle server must write nothing, and its statement rate must not depend on the number of queues.
-func TestD18IdleServerWritesNothing(t *testing.T) {
+//
+// Rules: D18
+func TestIdle_ServerWritesNothing(t *testing.T) {
 	need.Slow(t, "observes an idle server for several seconds")
 	t.Parallel()
 	t.Run(EngineSQLite, func(t *testing.T) {

@@ -23,9 +23,9 @@ func settledAs(outcome string) Want {
 
 var messageNotFound = Want{Code: codes.NotFound, Reason: "MESSAGE_NOT_FOUND"}
 
-// TestCase1StaleWorkerIsRefused lets worker A's lease expire and has worker B claim the same
+// TestLifecycle_StaleWorkerIsRefused lets worker A's lease expire and has worker B claim the same
 // message. The server must reject A's completion and accept B's.
-func TestCase1StaleWorkerIsRefused(t *testing.T) {
+func TestLifecycle_StaleWorkerIsRefused(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		stored := inspect(t, db)
@@ -327,7 +327,9 @@ func TestMessageLifecycle(t *testing.T) {
 
 // If the caller does not hold the claim, a renewal or settlement must fail with an error that gives
 // the cause.
-func TestS8R3CausesOnTheWire(t *testing.T) {
+//
+// Rules: S8, R3
+func TestLifecycle_CausesOnTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		// Every RPC that takes a claim token must return the same error.

@@ -23,7 +23,9 @@ func setLimits(t *testing.T, c *Client, q *queueboxv1.Queue) {
 
 // When a queue reaches max_in_flight, Claim must return no messages and report CONCURRENCY_LIMIT.
 // Settling a message must let a waiting Claim request proceed.
-func TestL1EmptyReasonAndWaiters(t *testing.T) {
+//
+// Rules: L1
+func TestInFlightLimit_EmptyReasonAndWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		setLimits(t, c, &queueboxv1.Queue{MaxInFlight: new(int32(3))})
@@ -51,7 +53,9 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 }
 
 // Claims respect max_claims_per_second and report RATE_LIMIT.
-func TestL2EmptyReasonAndWaiters(t *testing.T) {
+//
+// Rules: L2
+func TestRateLimit_EmptyReasonAndWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		setLimits(t, c, &queueboxv1.Queue{MaxClaimsPerSecond: new(0.5)})
@@ -71,7 +75,9 @@ func TestL2EmptyReasonAndWaiters(t *testing.T) {
 
 // Every replica enforces max_messages once its statistics are current, and accepts messages again
 // when the queue shrinks.
-func TestL3QueueFull(t *testing.T) {
+//
+// Rules: L3
+func TestLimits_QueueFull(t *testing.T) {
 	need.Slow(t, "waits for statistics refreshes")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)

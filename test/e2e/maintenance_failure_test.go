@@ -58,7 +58,9 @@ func seedMaintenanceWork(t *testing.T, db *Database, s storage.Store, name strin
 
 // Triggers make every maintenance step fail for one queue. The other queue must be maintained, and
 // the log and metrics must name each failure.
-func TestD19FailingQueueDoesNotStopOthers(t *testing.T) {
+//
+// Rules: D19
+func TestMaintenanceFailure_FailingQueueDoesNotStopOthers(t *testing.T) {
 	triggers := map[string]string{
 		EngineSQLite: "CREATE TRIGGER keep_%[1]s BEFORE DELETE ON %[1]s WHEN OLD.%[2]s BEGIN SELECT RAISE(ABORT, 'kept'); END",
 		EngineMySQL:  "CREATE TRIGGER keep_%[1]s BEFORE DELETE ON %[1]s FOR EACH ROW IF OLD.%[2]s THEN SIGNAL SQLSTATE '45000'; END IF",

@@ -32,7 +32,9 @@ func waitForState(t *testing.T, c *Client, id string, want queueboxv1.MessageSta
 }
 
 // Background maintenance must dead-letter a message once its lease has expired max_attempts times.
-func TestC18PoisonMessageIsDeadLettered(t *testing.T) {
+//
+// Rules: C18
+func TestMaintenance_PoisonMessageIsDeadLettered(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		out, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 3, Payload: []byte("poison")})
@@ -54,7 +56,9 @@ func TestC18PoisonMessageIsDeadLettered(t *testing.T) {
 
 // When background maintenance dead-letters the first message of an ordering key, the next message
 // must reach a waiting Claim request on any replica.
-func TestW1APoisonMessageWakesTheWaiterOfItsKey(t *testing.T) {
+//
+// Rules: W1
+func TestMaintenance_APoisonMessageWakesTheWaiterOfItsKey(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db, shortLeases)
 		_, err := a.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: "key", MaxAttempts: 1})
@@ -68,7 +72,9 @@ func TestW1APoisonMessageWakesTheWaiterOfItsKey(t *testing.T) {
 
 // If a server is killed during a message's last allowed delivery, the next server must dead-letter
 // the message when the lease expires.
-func TestC18SweepAfterServerCrash(t *testing.T) {
+//
+// Rules: C18
+func TestMaintenance_SweepAfterServerCrash(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		first := db.Start(t, shortLeases)
 		c := first.Client(t)
@@ -82,7 +88,8 @@ func TestC18SweepAfterServerCrash(t *testing.T) {
 	})
 }
 
-func TestE7ExpiredMessagesAreDeadLettered(t *testing.T) {
+// Rules: E7
+func TestMaintenance_ExpiredMessagesAreDeadLettered(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		at := timestamppb.New(time.Now().Add(-time.Second))
@@ -118,7 +125,8 @@ func TestE7ExpiredMessagesAreDeadLettered(t *testing.T) {
 	})
 }
 
-func TestS14CancelOverTheWire(t *testing.T) {
+// Rules: S14
+func TestMaintenance_CancelOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		id := enqueue(t, c, "q", "pending")

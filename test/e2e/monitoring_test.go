@@ -36,7 +36,7 @@ func awaitMetric(t *testing.T, series string, want int, servers ...*Server) {
 }
 
 // Stalled workers send no requests, so the replicas must notice the lost leases themselves.
-func TestLostLeasesAndDeadLettersAreCountedOnce(t *testing.T) {
+func TestMonitoring_LostLeasesAndDeadLettersAreCountedOnce(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		servers := []*Server{db.Start(t, shortLeases), db.Start(t, shortLeases)}
 		clients := []*Client{servers[0].Client(t), servers[1].Client(t)}
@@ -122,7 +122,7 @@ func publishedQueries(t *testing.T) (queries []string) {
 	return queries
 }
 
-func TestPrometheusReturnsDataForEveryQuery(t *testing.T) {
+func TestMonitoring_PrometheusReturnsDataForEveryQuery(t *testing.T) {
 	need.Slow(t, "waits for Prometheus to scrape")
 	program, promtool := need.Program(t, "prometheus"), need.Program(t, "promtool")
 	t.Parallel()

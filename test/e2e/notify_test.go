@@ -19,7 +19,9 @@ var tooManyWaiters = Want{Code: codes.ResourceExhausted, Reason: "TOO_MANY_WAITE
 
 // A Claim request may wait on a queue that does not exist yet. It must receive the message when an
 // enqueue on another replica creates the queue.
-func TestW1QueueCreatedByAnotherReplica(t *testing.T) {
+//
+// Rules: W1
+func TestNotify_QueueCreatedByAnotherReplica(t *testing.T) {
 	db := Postgres(t)
 	s := db.Start(t, "--poll-interval=1s")
 	a, b := s.Client(t), db.Start(t, "--poll-interval=1s").Client(t)
@@ -35,7 +37,9 @@ func TestW1QueueCreatedByAnotherReplica(t *testing.T) {
 
 // A new replica sends and receives notifications from the start, even if it replaces one that was
 // killed.
-func TestW1ServersStartedOneAfterTheOther(t *testing.T) {
+//
+// Rules: W1
+func TestNotify_ServersStartedOneAfterTheOther(t *testing.T) {
 	db := Postgres(t)
 	a := db.Start(t, "--poll-interval=1s")
 	first := a.Client(t)
@@ -66,7 +70,9 @@ func listenerPIDs(t *testing.T, conn *sql.DB) []string {
 
 // If the LISTEN connection is killed, refused or half-open, the server falls back to polling and
 // later reconnects.
-func TestW5ListenConnectionDies(t *testing.T) {
+//
+// Rules: W5
+func TestNotify_ListenConnectionDies(t *testing.T) {
 	db := Postgres(t)
 	conn := db.Open(t)
 	target, err := url.Parse(db.URL)
@@ -86,7 +92,7 @@ func TestW5ListenConnectionDies(t *testing.T) {
 		})
 	}
 	// served checks that three messages reach the worker, calling breakIt (if not nil) before each.
-	// TestW1W5L1T6Deadlines checks how soon messages arrive.
+	// TestDeadlines checks how soon messages arrive.
 	served := func(t *testing.T, breakIt func()) {
 		t.Helper()
 		for range 3 {
@@ -134,8 +140,10 @@ func listenUp(t *testing.T, s *Server) float64 {
 	return v
 }
 
-// TestW6TransactionModePooler runs the server through PgBouncer.
-func TestW6TransactionModePooler(t *testing.T) {
+// TestNotify_TransactionModePooler runs the server through PgBouncer.
+//
+// Rules: W6
+func TestNotify_TransactionModePooler(t *testing.T) {
 	db := Postgres(t)
 	pooled := dbserver.StartPgBouncer(t, db.URL, dbserver.Options{Settings: map[string]string{"default_pool_size": "5"}}).URL()
 	for name, args := range map[string][]string{

@@ -36,7 +36,8 @@ func requireEmpty(t *testing.T, c *Client) {
 	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, out.GetEmptyReason(), "C17")
 }
 
-func TestO1O5O6OverTheWire(t *testing.T) {
+// Rules: O1, O5, O6
+func TestOrdering_OverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db, shortLeases)
 		var first []string
@@ -85,7 +86,9 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 // When the first message of an ordering key finishes, a waiting Claim request must receive the next
 // one without relying on periodic polling. This also holds across replicas if the engine has
 // notifications.
-func TestW1PromotionWakesWaiter(t *testing.T) {
+//
+// Rules: W1
+func TestOrdering_PromotionWakesWaiter(t *testing.T) {
 	Each(t, func(t *testing.T, db *Database) {
 		var servers []*Server
 		for range db.Servers {
@@ -173,7 +176,9 @@ func TestW1PromotionWakesWaiter(t *testing.T) {
 
 // With BLOCK_ON_DEAD, a dead letter blocks the later messages of its ordering key. Switching to
 // SKIP_DEAD must deliver the next message to a Claim request that is already waiting.
-func TestO7BlockOnDead(t *testing.T) {
+//
+// Rules: O7
+func TestOrdering_BlockOnDead(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := startReplicas(t, db)
 		q := &queueboxv1.Queue{Queue: "q", OrderingMode: queueboxv1.OrderingMode_ORDERING_MODE_BLOCK_ON_DEAD}

@@ -17,7 +17,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestE12CommitToANewQueueWithoutAServer(t *testing.T) {
+// Rules: E12
+func TestOutbox_CommitToANewQueueWithoutAServer(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		app, declined := newApplication(t, db), errors.New("declined")
 		require.ErrorIs(t, app.transact(t.Context(), func(ctx context.Context, tx transaction) error {
@@ -44,7 +45,9 @@ func TestE12CommitToANewQueueWithoutAServer(t *testing.T) {
 
 // Each call follows its commit at once and names a queue that does not exist until the row is
 // ingested.
-func TestE12ReferenceWorksImmediately(t *testing.T) {
+//
+// Rules: E12
+func TestOutbox_ReferenceWorksImmediately(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		app, c := newApplication(t, db), db.Start(t).Client(t)
 
@@ -68,7 +71,8 @@ func TestE12ReferenceWorksImmediately(t *testing.T) {
 	})
 }
 
-func TestE12ReferenceOfADuplicateGivesTheOriginal(t *testing.T) {
+// Rules: E12
+func TestOutbox_ReferenceOfADuplicateGivesTheOriginal(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		app, c := newApplication(t, db), db.Start(t).Client(t)
 		original, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("order"), OrderingKey: "key", IdempotencyKey: "order-7"})
@@ -91,7 +95,8 @@ func referenced(t *testing.T, c *Client, queue, reference string) *queueboxv1.Me
 	return out.GetMessage()
 }
 
-func TestE12TraceReachesAWebhook(t *testing.T) {
+// Rules: E12
+func TestOutbox_TraceReachesAWebhook(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		received := make(chan http.Header, 10)
 		receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { received <- r.Header }))
@@ -113,7 +118,8 @@ func TestE12TraceReachesAWebhook(t *testing.T) {
 	})
 }
 
-func TestE15RefusedMessageIsKeptAndDoesNotBlockItsKey(t *testing.T) {
+// Rules: E15
+func TestOutbox_RefusedMessageIsKeptAndDoesNotBlockItsKey(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		app, large := newApplication(t, db), strings.Repeat("x", 100<<10)
 		reference := app.commit(Message{Queue: "q", Payload: large, OrderingKey: "key"})

@@ -19,7 +19,9 @@ import (
 )
 
 // A replica keeps running while its database is replaced by a copy that predates its queues.
-func TestI1_QueueNamesSurviveRestore(t *testing.T) {
+//
+// Rules: I1
+func TestQueue_NamesSurviveRestore(t *testing.T) {
 	ctx := t.Context()
 	need.Engine(t, EnginePostgres)
 	db := dbserver.StartPostgres(t, dbserver.Options{})

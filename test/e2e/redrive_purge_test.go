@@ -57,7 +57,9 @@ func purgeAll(t *testing.T, c *Client, req *queueboxv1.PurgeMessagesRequest) int
 
 // Redrive must make a dead message pending again and preserve its attempt count. Repeating the
 // original DeadLetter request must still report that the claim is already settled.
-func TestO7RedriveOverTheWire(t *testing.T) {
+//
+// Rules: O7
+func TestRedrive_OverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), MaxAttempts: 1, IdempotencyKey: "key"})
@@ -98,7 +100,9 @@ func TestO7RedriveOverTheWire(t *testing.T) {
 }
 
 // A redrive on one replica must wake a worker that is waiting on another replica.
-func TestW1RedriveOnAnotherServerWakesAWaiter(t *testing.T) {
+//
+// Rules: W1
+func TestRedrive_OnAnotherServerWakesAWaiter(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		operator, worker := db.Start(t).Client(t), db.Start(t).Client(t)
 		enqueue(t, operator, "q", "x")
@@ -112,7 +116,9 @@ func TestW1RedriveOnAnotherServerWakesAWaiter(t *testing.T) {
 }
 
 // Purge deletes messages together with their idempotency keys, but skips claimed messages.
-func TestD6PurgeOverTheWire(t *testing.T) {
+//
+// Rules: D6
+func TestRedrivePurge_PurgeOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		held := enqueue(t, c, "q", "held")

@@ -51,7 +51,7 @@ func (r *repair) output(t *testing.T) string {
 	return r.stdout.String()
 }
 
-func TestRedriveTreatsEachMessageOnceWhileSomeDieAgain(t *testing.T) {
+func TestRepair_RedriveTreatsEachMessageOnceWhileSomeDieAgain(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
@@ -100,7 +100,7 @@ func rejectEveryFifth(t *testing.T, c *Client, claimed []*queueboxv1.ClaimedMess
 	}
 }
 
-func TestRepairsSelectByStatusAndFinishTime(t *testing.T) {
+func TestRepairs_SelectByStatusAndFinishTime(t *testing.T) {
 	s := SQLite(t).Start(t)
 	c := s.Client(t)
 	cli := func(command string) string { return startRepair(t, s, command).output(t) }
@@ -126,7 +126,7 @@ func TestRepairsSelectByStatusAndFinishTime(t *testing.T) {
 	require.Equal(t, "1 message in queue q was redriven\n", cli("redrive q --finished-since="+between))
 }
 
-func TestRedriveSurvivesAKilledReplica(t *testing.T) {
+func TestRepair_RedriveSurvivesAKilledReplica(t *testing.T) {
 	db := Postgres(t)
 	s := db.Start(t)
 	c := s.Client(t)

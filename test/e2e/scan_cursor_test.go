@@ -13,7 +13,9 @@ import (
 
 // Each replica resumes scanning for messages where its previous claim stopped. It must still find
 // an earlier message when a lease that another replica granted expires.
-func TestW7AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
+//
+// Rules: W7
+func TestScanCursor_AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
 		other, c := db.Start(t).Client(t), db.Start(t).Client(t)
@@ -105,7 +107,9 @@ func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
 
 // Claims must not become more expensive when the queue holds 100,000 leased messages. Only a
 // replica's first claim may scan those rows.
-func TestC12W7ClaimsSkipLeasedRows(t *testing.T) {
+//
+// Rules: C12, W7
+func TestScanCursor_ClaimsSkipLeasedRows(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
 	c := db.Start(t).Client(t)
@@ -136,7 +140,9 @@ func TestC12W7ClaimsSkipLeasedRows(t *testing.T) {
 // A long-running transaction keeps PostgreSQL from removing old row versions, so obsolete entries
 // accumulate at the start of the index that claims scan. Claims must skip those entries by resuming
 // from the scan cursor.
-func TestC12W7HeldSnapshotDoesNotSlowClaims(t *testing.T) {
+//
+// Rules: C12, W7
+func TestScanCursor_HeldSnapshotDoesNotSlowClaims(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
 	c := db.Start(t).Client(t)

@@ -13,7 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestSC1TwoReplicasEnqueueEachTickOnce(t *testing.T) {
+// Rules: SC1
+func TestSchedule_TwoReplicasEnqueueEachTickOnce(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
 	start := func(payload string) *Server {
@@ -61,7 +62,8 @@ schedules:
 		[]string{yearly.GetName(), yearly.GetQueue(), yearly.GetTiming(), yearly.GetNextRunTime().AsTime().Format("01-02 15:04")})
 }
 
-func TestOB12ReplayOverTheWire(t *testing.T) {
+// Rules: OB12
+func TestSchedule_ReplayOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)
 		completeNext := func() string {

@@ -12,7 +12,9 @@ import (
 )
 
 // A restore creates indexes last. Until they exist, the server must not write, and it must say why.
-func TestD7IncompleteSchema(t *testing.T) {
+//
+// Rules: D7
+func TestSchema_IncompleteSchema(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		command := func(wantCode int, wantText string, args ...string) {
 			t.Helper()

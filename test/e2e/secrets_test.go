@@ -69,7 +69,8 @@ func canaryIssuer(t *testing.T) (issuerURL string, sign func(subject, audience s
 	}
 }
 
-func TestA12SecretsAppearInNoOutput(t *testing.T) {
+// Rules: A12
+func TestSecrets_AppearInNoOutput(t *testing.T) {
 	need.Slow(t, "runs many commands")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		issuer, sign := canaryIssuer(t)
@@ -177,7 +178,8 @@ principals:
 	})
 }
 
-func TestA12DatabasePasswordAppearsInNoOutput(t *testing.T) {
+// Rules: A12
+func TestSecrets_DatabasePasswordAppearsInNoOutput(t *testing.T) {
 	need.Slow(t, "runs many commands")
 	t.Parallel()
 	for _, e := range Engines() {
@@ -200,7 +202,9 @@ func TestA12DatabasePasswordAppearsInNoOutput(t *testing.T) {
 }
 
 // The router and the destinations fail with errors whose original text quotes the message.
-func TestA12FailingRelayAndMistypedCommandsRevealNothing(t *testing.T) {
+//
+// Rules: A12
+func TestSecrets_FailingRelayAndMistypedCommandsRevealNothing(t *testing.T) {
 	need.Slow(t, "runs many commands")
 	t.Parallel()
 	const payload, password, attribute = "payload5ecret", "password5ecret", "attribute5ecret"

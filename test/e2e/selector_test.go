@@ -24,7 +24,9 @@ import (
 
 // The list, the count, the export, the preview and the action must all cover the messages that a
 // filter describes, and no other message may change.
-func TestM2RandomFiltersSelectTheSameMessagesEverywhere_Torture(t *testing.T) {
+//
+// Rules: M2
+func TestSelector_RandomFiltersSelectTheSameMessagesEverywhere_Torture(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := newSelection(t, db)
 		rounds := need.Size(40, 400)
@@ -42,7 +44,9 @@ func TestM2RandomFiltersSelectTheSameMessagesEverywhere_Torture(t *testing.T) {
 
 // A redrive treats each message once, although a worker keeps rejecting them, so that they match
 // its filter again.
-func TestM2RandomRedrivesWhileWorkersFailAgain(t *testing.T) {
+//
+// Rules: M2
+func TestSelector_RandomRedrivesWhileWorkersFailAgain(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := newSelection(t, db)
 		s.queue = "q"

@@ -66,7 +66,7 @@ func cancelClaimed(t *testing.T, c *Client, m *queueboxv1.ClaimedMessage) {
 
 // deliverSignals checks that a worker is notified when its claims are revoked or canceled. The
 // holder client renews n claims on a Heartbeat stream, and the operator client revokes or cancels
-// them. Each signal must arrive once, and only on that stream. TestW1W5L1T6Deadlines checks how
+// them. Each signal must arrive once, and only on that stream. TestDeadlines checks how
 // soon signals arrive.
 func deliverSignals(t *testing.T, holder, operator *Client, n int32) {
 	t.Helper()
@@ -102,7 +102,9 @@ func deliverSignals(t *testing.T, holder, operator *Client, n int32) {
 
 // RevokeClaim and Cancel must signal the worker's stream even if it is connected to another
 // replica.
-func TestT6SignalsReachAnyServer(t *testing.T) {
+//
+// Rules: T6
+func TestSignals_ReachAnyServer(t *testing.T) {
 	db := Postgres(t)
 	a, b := db.Start(t), db.Start(t)
 	eventually(t, "both replicas are listening", func() bool { return listenUp(t, a) == 1 && listenUp(t, b) == 1 })
@@ -114,7 +116,7 @@ func TestT6SignalsReachAnyServer(t *testing.T) {
 
 // After its claim is revoked, a message must be redelivered before the next message with the same
 // ordering key, even to a worker on another replica.
-func TestRevokeClaimOverTheWire(t *testing.T) {
+func TestSignals_RevokeClaimOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t).Client(t), db.Start(t).Client(t)
 		var ids []string

@@ -21,7 +21,8 @@ type standbyOutage struct {
 	begin, end func()
 }
 
-func TestC20AbsentStandbySpendsNoAttempt(t *testing.T) {
+// Rules: C20
+func TestStandby_AbsentStandbySpendsNoAttempt(t *testing.T) {
 	t.Parallel()
 	t.Run(EnginePostgres, func(t *testing.T) {
 		t.Parallel()

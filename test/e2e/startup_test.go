@@ -51,7 +51,8 @@ func requireExits(t *testing.T, url, want string) {
 	require.Contains(t, s.Log(), want)
 }
 
-func TestD24SignalEndsTheWaitForTheDatabase(t *testing.T) {
+// Rules: D24
+func TestStartup_SignalEndsTheWaitForTheDatabase(t *testing.T) {
 	t.Parallel()
 	for engine, url := range map[string]string{
 		EnginePostgres: "postgres://u:hunter2@127.0.0.1:1/q", EngineMySQL: "mysql://u:hunter2@127.0.0.1:1/q",
@@ -73,7 +74,8 @@ func TestD24SignalEndsTheWaitForTheDatabase(t *testing.T) {
 	}
 }
 
-func TestD24WaitingServerUsesTLS(t *testing.T) {
+// Rules: D24
+func TestStartup_WaitingServerUsesTLS(t *testing.T) {
 	t.Parallel()
 	const cause = "connection refused"
 	ca := testcert.NewCA(t)
@@ -96,7 +98,8 @@ func TestD24WaitingServerUsesTLS(t *testing.T) {
 	require.Contains(t, text, "not ready: the database is unreachable")
 }
 
-func TestD24ServerWaitsForItsDatabase(t *testing.T) {
+// Rules: D24
+func TestStartup_ServerWaitsForItsDatabase(t *testing.T) {
 	t.Parallel()
 	t.Run(EnginePostgres, func(t *testing.T) {
 		t.Parallel()

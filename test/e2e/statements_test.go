@@ -13,9 +13,9 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// TestStatementsPerCall checks an upper bound on the PostgreSQL statements per RPC, including BEGIN
+// TestStatements_PerCall checks an upper bound on the PostgreSQL statements per RPC, including BEGIN
 // and COMMIT. An RPC that makes a message claimable may also send one notification.
-func TestStatementsPerCall(t *testing.T) {
+func TestStatements_PerCall(t *testing.T) {
 	db := Postgres(t)
 	s := db.Start(t)
 	c := s.Client(t)

@@ -12,12 +12,14 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestSC6StoredSchedulesOnTwoReplicas(t *testing.T) {
+// Rules: SC6
+func TestStoredSchedules_OnTwoReplicas(t *testing.T) {
 	t.Parallel()
 	testStoredSchedules(t, 3, time.Second)
 }
 
-func TestSC6TenThousandStoredSchedules_Torture(t *testing.T) {
+// Rules: SC6
+func TestStoredSchedule_TenThousandStoredSchedules_Torture(t *testing.T) {
 	need.FullSize(t, "stores 10,000 schedules and waits for four ticks of each")
 	testStoredSchedules(t, 10_000, 15*time.Second)
 }

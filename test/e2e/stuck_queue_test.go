@@ -15,7 +15,9 @@ import (
 )
 
 // The CLI connects to one replica and must explain queues whose workers use another.
-func TestM5M6CLIExplainsStuckQueues(t *testing.T) {
+//
+// Rules: M5, M6
+func TestStuckQueue_CLIExplainsStuckQueues(t *testing.T) {
 	need.Slow(t, "waits for the report of a killed replica to expire")
 	EachParallel(t, func(t *testing.T, db *Database) {
 		a, b := db.Start(t), db.Start(t)

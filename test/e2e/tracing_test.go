@@ -24,7 +24,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/rawworker"
 )
 
-func TestE14OneTraceFromProducerToFollowUp(t *testing.T) {
+// Rules: E14
+func TestTracing_OneTraceFromProducerToFollowUp(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		const secret = "do-not-export"
 		ctx, receiver := callContext(t), otlptest.Start(t)
@@ -126,7 +127,9 @@ func spanPaths(spans []*tracepb.Span) (paths []string) {
 }
 
 // The headers are stored although this server exports no spans.
-func TestE14TraceHeadersAreStored(t *testing.T) {
+//
+// Rules: E14
+func TestTracing_TraceHeadersAreStored(t *testing.T) {
 	t.Parallel()
 	c := SQLite(t).Start(t).Client(t)
 	headers := map[string]string{"traceparent": "00-11111111111111111111111111111111-2222222222222222-01", "tracestate": "a=b"}
@@ -151,7 +154,7 @@ func TestE14TraceHeadersAreStored(t *testing.T) {
 	require.Empty(t, claimOne(t, c, "q", time.Hour).GetMessage().GetMetadata())
 }
 
-func TestUnresponsiveCollectorBlocksNothing(t *testing.T) {
+func TestTracing_UnresponsiveCollectorBlocksNothing(t *testing.T) {
 	t.Parallel()
 	collector, err := net.Listen("tcp", "127.0.0.1:0") // never responds
 	require.NoError(t, err)

@@ -13,7 +13,9 @@ import (
 
 // A replica loses the response to a claim and then its database. Meanwhile the leases expire, and
 // another replica sweeps the messages or delivers them again.
-func TestC20LostClaimIsRefundedAfterAPartition(t *testing.T) {
+//
+// Rules: C20
+func TestUnconfirmed_LostClaimIsRefundedAfterAPartition(t *testing.T) {
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Proxied }), func(t *testing.T, db *Database) {
 		p, through := proxied(t, db)

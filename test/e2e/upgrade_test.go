@@ -30,7 +30,9 @@ import (
 // Three replicas follow docs/guides/upgrade.md and change their certificate under load. Every
 // message must complete on its first attempt. On PostgreSQL and MySQL, they have 20 connections, a
 // backlog, and applications that enqueue by SQL.
-func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparallel // its load would slow down other tests
+//
+// Rules: D7
+func TestUpgrade_RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparallel // its load would slow down other tests
 	need.Slow(t, "builds a second server")
 	next := buildNextRelease(t)
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {

@@ -60,7 +60,9 @@ func raceEnqueueAndClaim(t *testing.T, producer, worker *Client, queue string, n
 
 // An enqueue must wake a waiting Claim request. The test detects missed wake-ups by counting how
 // often the server had to poll instead.
-func TestW1NoMissedWakeUp(t *testing.T) {
+//
+// Rules: W1
+func TestWaiting_NoMissedWakeUp(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, "--poll-interval=1s")
 		raceEnqueueAndClaim(t, s.Client(t), s.Client(t), "q", 300)
@@ -68,7 +70,8 @@ func TestW1NoMissedWakeUp(t *testing.T) {
 	})
 }
 
-func TestW2EmptyWaitReturnsOK(t *testing.T) {
+// Rules: W2
+func TestWaiting_EmptyWaitReturnsOK(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-wait=2s").Client(t)
 		enqueue(t, c, "q", "x")
@@ -95,7 +98,9 @@ func TestW2EmptyWaitReturnsOK(t *testing.T) {
 
 // A timer must wake a waiting Claim request when a message's delay or lease expires. The message
 // must not arrive early, and its delivery must not depend on periodic polling.
-func TestW3TimersWakeWaiters(t *testing.T) {
+//
+// Rules: W3
+func TestWaiting_TimersWakeWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, shortLeases, "--poll-interval=1s")
 		c := s.Client(t)
@@ -219,9 +224,11 @@ func startWaiters(t *testing.T, s *Server, queues []string, n int, repeats *atom
 	return all
 }
 
-// TestW4AThousandWaiters checks that 1,000 Claim requests waiting on empty queues cause few SQL
+// TestWaiting_AThousandWaiters checks that 1,000 Claim requests waiting on empty queues cause few SQL
 // statements. It then delivers one message to each request.
-func TestW4AThousandWaiters(t *testing.T) {
+//
+// Rules: W4
+func TestWaiting_AThousandWaiters(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		for _, tc := range []struct {
 			name   string
@@ -276,7 +283,7 @@ func TestW4AThousandWaiters(t *testing.T) {
 	})
 }
 
-func TestTooManyWaiters(t *testing.T) {
+func TestWaiting_TooManyWaiters(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-waiters=2").Client(t)
 		enqueue(t, c, "q", "x")

@@ -29,7 +29,9 @@ type workerLog struct {
 
 // The test repeatedly kills the server while a Go worker runs 200 handlers. No message may be lost,
 // completed twice or handled twice concurrently (K8), and the worker must stop cleanly.
-func TestD4_K7_KillUnderAWorkerWith200Handlers_Torture(t *testing.T) {
+//
+// Rules: D4, K7
+func TestWorkerKill_KillUnderAWorkerWith200Handlers_Torture(t *testing.T) {
 	need.Slow(t, "kills the server under load")
 	t.Parallel()
 	messages := need.Size(1200, 3000)

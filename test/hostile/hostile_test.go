@@ -39,7 +39,9 @@ const maxRSS = 300_000_000
 func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
 // Each attack runs against a new server with default limits, first without and then with a token.
-func TestA11HostileClients(t *testing.T) {
+//
+// Rules: A11
+func TestHostile_Clients(t *testing.T) {
 	need.Slow(t, "sends gigabytes to a server")
 	if runtime.GOOS != "linux" {
 		need.Missing(t, "linux", "resident memory is read from /proc")
@@ -74,7 +76,9 @@ func TestA11HostileClients(t *testing.T) {
 }
 
 // A burst of valid requests that together exceed --max-buffer-bytes must not close the connection.
-func TestA11BurstOfLargeRequests(t *testing.T) {
+//
+// Rules: A11
+func TestHostile_BurstOfLargeRequests(t *testing.T) {
 	need.Slow(t, "sends 150 MB to a server")
 	a, _ := newAttacker(t)
 	require.NoError(t, work(t.Context(), a.healthy))

@@ -104,7 +104,8 @@ func (a webAttacker) requireOnlyHostileNamed(limit string) {
 	require.False(a.t, found)
 }
 
-func TestA15StalledHTTPUploads(t *testing.T) {
+// Rules: A15
+func TestHTTP_StalledHTTPUploads(t *testing.T) {
 	a := newWebAttacker(t)
 	file, err := os.ReadFile(a.authFile)
 	require.NoError(t, err)
@@ -142,7 +143,8 @@ func TestA15StalledHTTPUploads(t *testing.T) {
 	a.requireServed()
 }
 
-func TestA15UnreadHTTPDownloads(t *testing.T) {
+// Rules: A15
+func TestHTTP_UnreadHTTPDownloads(t *testing.T) {
 	for _, route := range []string{"console", "API"} {
 		t.Run(route, func(t *testing.T) {
 			a := newWebAttacker(t)

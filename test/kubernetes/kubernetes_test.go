@@ -160,7 +160,8 @@ type pod struct {
 	}
 }
 
-func TestA2ServiceAccountOnADefaultCluster(t *testing.T) {
+// Rules: A2
+func TestKubernetes_ServiceAccountOnADefaultCluster(t *testing.T) {
 	c := startCluster(t)
 	status, _ := c.call(http.MethodGet, "/.well-known/openid-configuration", "", "")
 	require.Equal(t, http.StatusForbidden, status, "discovery needs a credential")

@@ -85,7 +85,8 @@ func (f *amqpFixture) source(t *testing.T, options string) string {
 		f.broker.Addr(), dbserver.BrokerUser, password, f.queue, options)
 }
 
-func TestOB10MessageIsPersistentAndHasItsProperties(t *testing.T) {
+// Rules: OB10
+func TestAMQP_MessageIsPersistentAndHasItsProperties(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
 	d := deliveryTo(f.topic(), "{}")
@@ -100,7 +101,8 @@ func TestOB10MessageIsPersistentAndHasItsProperties(t *testing.T) {
 	assert.Equal(t, amqp091.Table{"X-Correlation-Id": "c1"}, got.Headers)
 }
 
-func TestOB10FailuresDoNotAffectConcurrentSends(t *testing.T) {
+// Rules: OB10
+func TestAMQP_FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
 	full := newAMQPFixture(t, amqp091.Table{"x-max-length": 0, "x-overflow": "reject-publish"})
@@ -138,7 +140,8 @@ func TestOB10FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	assert.Equal(t, 1, p.Accepted(), "no failure closed the connection")
 }
 
-func TestOB14AMQPUnboundRoutingKeyDoesNotBlockItsOrderingKey(t *testing.T) {
+// Rules: OB14
+func TestAMQP_UnboundRoutingKeyDoesNotBlockItsOrderingKey(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
 	password := filepath.Join(t.TempDir(), "password")
@@ -155,7 +158,8 @@ func TestOB14AMQPUnboundRoutingKeyDoesNotBlockItsOrderingKey(t *testing.T) {
 	require.Equal(t, relay.CodeUnroutable, dead[0].GetReasonCode())
 }
 
-func TestOB10SendEndsWithItsContextWhileTheBrokerIsSilent(t *testing.T) {
+// Rules: OB10
+func TestAMQP_SendEndsWithItsContextWhileTheBrokerIsSilent(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
 	p := proxy.New(t, f.broker.Addr())
@@ -170,7 +174,9 @@ func TestOB10SendEndsWithItsContextWhileTheBrokerIsSilent(t *testing.T) {
 }
 
 // The alarm affects the whole broker, so this test is not parallel.
-func TestOB10SendEndsWithItsContextDuringAResourceAlarm(t *testing.T) {
+//
+// Rules: OB10
+func TestAMQP_SendEndsWithItsContextDuringAResourceAlarm(t *testing.T) {
 	f := newAMQPFixture(t, nil)
 	s := f.sender(t, f.broker.Addr())
 	f.broker.RabbitMQCtl(t, "set_vm_memory_high_watermark", "0")
@@ -188,7 +194,7 @@ func TestOB10SendEndsWithItsContextDuringAResourceAlarm(t *testing.T) {
 	s.sendEventually(t, deliveryTo(f.topic(), ""))
 }
 
-func TestAMQPAuthenticationAndTLS(t *testing.T) {
+func TestAMQP_AuthenticationAndTLS(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
 	for _, c := range []struct{ password, tls, outcome, text string }{
@@ -203,7 +209,8 @@ func TestAMQPAuthenticationAndTLS(t *testing.T) {
 	assert.Equal(t, 1, f.state(t).Messages)
 }
 
-func TestIN5AMQPDefaultKeys(t *testing.T) {
+// Rules: IN5
+func TestAMQP_DefaultKeys(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
 	for _, p := range []amqp091.Publishing{
@@ -227,7 +234,8 @@ func TestIN5AMQPDefaultKeys(t *testing.T) {
 	assert.Zero(t, f.state(t).Messages, "every message was acknowledged")
 }
 
-func TestIN7AMQPSingleActiveConsumerKeepsOrder(t *testing.T) {
+// Rules: IN7
+func TestAMQP_SingleActiveConsumerKeepsOrder(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, amqp091.Table{"x-single-active-consumer": true})
 	db := e2e.Postgres(t)
@@ -247,7 +255,9 @@ func TestIN7AMQPSingleActiveConsumerKeepsOrder(t *testing.T) {
 }
 
 // RabbitMQ's default limit is 20. A lower one needs fewer reloads.
-func TestIN7RL7FullQueueDoesNotUseUpTheDeliveryLimit(t *testing.T) {
+//
+// Rules: IN7, RL7
+func TestAMQP_FullQueueDoesNotUseUpTheDeliveryLimit(t *testing.T) {
 	t.Parallel()
 	const limit, total = 3, 50
 	f := newAMQPFixture(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": limit})
@@ -274,7 +284,7 @@ func TestIN7RL7FullQueueDoesNotUseUpTheDeliveryLimit(t *testing.T) {
 	}
 }
 
-func TestAMQPSourceResumesAfterItsQueueIsRecreated(t *testing.T) {
+func TestAMQP_SourceResumesAfterItsQueueIsRecreated(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
 	r := startReplica(t, e2e.Postgres(t).URL, f.source(t, ""))

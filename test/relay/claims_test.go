@@ -17,7 +17,8 @@ import (
 
 const claimsLostMetric = "queuebox_claims_lost_total"
 
-func TestE12OB1OnlyCommittedTransactionsAreDelivered(t *testing.T) {
+// Rules: E12, OB1
+func TestClaims_OnlyCommittedTransactionsAreDelivered(t *testing.T) {
 	t.Parallel()
 	s, storage := httpSink(t), e2e.Postgres(t).URL
 	r := startReplica(t, storage, fmt.Sprintf(`destinations: {out: {%s}}`, s.config))
@@ -57,7 +58,8 @@ func TestE12OB1OnlyCommittedTransactionsAreDelivered(t *testing.T) {
 	require.Equal(t, []string{"first", "second"}, e2e.Rows(t, application, "SELECT id FROM orders ORDER BY id"))
 }
 
-func TestOB1OB2AReplicaStoppedPastItsLeaseCausesADuplicateWithTheSameID(t *testing.T) {
+// Rules: OB1, OB2
+func TestClaims_AReplicaStoppedPastItsLeaseCausesADuplicateWithTheSameID(t *testing.T) {
 	t.Parallel()
 	s, storage := httpSink(t), e2e.Postgres(t).URL
 	config := fmt.Sprintf(`destinations: {out: {queue-settings: {lease: 4s}, %s}}`, s.config)
@@ -83,7 +85,8 @@ func TestOB1OB2AReplicaStoppedPastItsLeaseCausesADuplicateWithTheSameID(t *testi
 	require.Equal(t, 1, other.count(t, "queuebox_outbox_messages_reclaimed_total", `destination="out"`))
 }
 
-func TestRT2ARouterStoppedPastItsLeaseCausesNoDuplicate(t *testing.T) {
+// Rules: RT2
+func TestClaims_ARouterStoppedPastItsLeaseCausesNoDuplicate(t *testing.T) {
 	t.Parallel()
 	const config = `routers: {events: {queue-settings: {lease: 4s}, routes: [{to: [copies]}]}}`
 	storage := e2e.Postgres(t).URL

@@ -22,7 +22,7 @@ import (
 // order, and a duplicate must have the id of the original (IN1, IN7, RT2, RT3, OB1, OB2, OB4).
 //
 // This test kills the shared brokers, so it does not run in parallel with other tests.
-func TestEverySourceToEveryDestinationThroughCrashes_Torture(t *testing.T) {
+func TestCrash_EverySourceToEveryDestinationThroughCrashes_Torture(t *testing.T) {
 	const keys = 20 // for each source
 	rounds, perRound := need.Size(3, 10), need.Size(5, 50)
 	protocols := allProtocols()

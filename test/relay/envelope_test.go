@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-func TestRL9RL10EnvelopePassesBetweenAllProtocols(t *testing.T) {
+// Rules: RL9, RL10
+func TestEnvelope_PassesBetweenAllProtocols(t *testing.T) {
 	t.Parallel()
 	var zipped bytes.Buffer
 	w := gzip.NewWriter(&zipped)
@@ -79,7 +80,8 @@ func distinctArrivals(all []arrival) (distinct []arrival) {
 	return distinct
 }
 
-func TestRL9KafkaRecordsKeepTheirKeyValueAndPartition(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_KafkaRecordsKeepTheirKeyValueAndPartition(t *testing.T) {
 	t.Parallel()
 	from, to := newTopicFixture(t, 7), newTopicFixture(t, 7)
 	producer, err := kgo.NewClient(kgo.SeedBrokers(from.broker.URL), kgo.DefaultProduceTopic(from.name), kgo.UnknownTopicRetries(-1),

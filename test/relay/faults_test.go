@@ -52,7 +52,9 @@ func (r *replica) awaitConnected(t *testing.T, want int) {
 }
 
 // The Kafka client reconnects without telling its user.
-func TestM10IdleKafkaSourceNoticesAnOutageAndItsEnd(t *testing.T) {
+//
+// Rules: M10
+func TestFaults_IdleKafkaSourceNoticesAnOutageAndItsEnd(t *testing.T) {
 	k := newTopicFixture(t, 1)
 	r := startReplica(t, e2e.SQLite(t).URL, k.source())
 	r.awaitConnected(t, 1)
@@ -62,7 +64,8 @@ func TestM10IdleKafkaSourceNoticesAnOutageAndItsEnd(t *testing.T) {
 	r.awaitConnected(t, 1)
 }
 
-func TestM10SourceWithoutItsTopicQueueOrStreamIsDisconnected(t *testing.T) {
+// Rules: M10
+func TestFaults_SourceWithoutItsTopicQueueOrStreamIsDisconnected(t *testing.T) {
 	t.Parallel()
 	k, q, n := newTopicFixture(t, 1), newAMQPQueue(t), newNATSFixture(t, natsBroker.get(t))
 	r := startReplica(t, e2e.SQLite(t).URL, strings.TrimSuffix(k.source(), "}")+
@@ -80,7 +83,8 @@ func TestM10SourceWithoutItsTopicQueueOrStreamIsDisconnected(t *testing.T) {
 	r.awaitConnected(t, 3)
 }
 
-func TestM10KafkaDeletesUnreadRecords(t *testing.T) {
+// Rules: M10
+func TestFaults_KafkaDeletesUnreadRecords(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		// While QueueBox is down, unread records are produced and deleted, and later ones are kept.
@@ -130,7 +134,8 @@ func TestM10KafkaDeletesUnreadRecords(t *testing.T) {
 	}
 }
 
-func TestM10JetStreamRemovesUnreadMessages(t *testing.T) {
+// Rules: M10
+func TestFaults_JetStreamRemovesUnreadMessages(t *testing.T) {
 	t.Parallel()
 	js, config, sources := newNATSFixture(t, natsBroker.get(t)).js, "sources:\n", map[string]*natsFixture{}
 	for name, stream := range map[string]jetstream.StreamConfig{
@@ -170,7 +175,8 @@ func TestM10JetStreamRemovesUnreadMessages(t *testing.T) {
 	}
 }
 
-func TestM10FilteredJetStreamConsumerReportsAPossibleLoss(t *testing.T) {
+// Rules: M10
+func TestFaults_FilteredJetStreamConsumerReportsAPossibleLoss(t *testing.T) {
 	t.Parallel()
 	js, config, sources := newNATSFixture(t, natsBroker.get(t)).js, "sources:\n", map[string]*natsFixture{}
 	for name, stream := range map[string]jetstream.StreamConfig{
@@ -233,7 +239,9 @@ func TestM10FilteredJetStreamConsumerReportsAPossibleLoss(t *testing.T) {
 }
 
 // A burst leaves no trace that a periodic check could find once the source has caught up.
-func TestM10BurstOverflowsAFilteredJetStreamConsumer(t *testing.T) {
+//
+// Rules: M10
+func TestFaults_BurstOverflowsAFilteredJetStreamConsumer(t *testing.T) {
 	t.Parallel()
 	js, config, sources := newNATSFixture(t, natsBroker.get(t)).js, "sources:\n", map[string]*natsFixture{}
 	const burst = 500
@@ -266,7 +274,9 @@ func TestM10BurstOverflowsAFilteredJetStreamConsumer(t *testing.T) {
 }
 
 // NATS treats a delivered message that it removes as acknowledged, and delivers the next one.
-func TestM10JetStreamRemovesMessagesThatWaitToBeStored(t *testing.T) {
+//
+// Rules: M10
+func TestFaults_JetStreamRemovesMessagesThatWaitToBeStored(t *testing.T) {
 	t.Parallel()
 	js, config, sources := newNATSFixture(t, natsBroker.get(t)).js, "sources:\n", map[string]*natsFixture{}
 	for name, stream := range map[string]jetstream.StreamConfig{
@@ -344,7 +354,9 @@ scrape_configs: [{job_name: queuebox, static_configs: [{targets: [%q]}]}]`, targ
 }
 
 // The faults are on one replica, and the operator looks only at another.
-func TestM10FaultsReachExplainTheConsoleAndAlerts(t *testing.T) {
+//
+// Rules: M10
+func TestFaults_ReachExplainTheConsoleAndAlerts(t *testing.T) {
 	t.Parallel()
 	var repaired atomic.Bool
 	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

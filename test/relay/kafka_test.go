@@ -90,7 +90,8 @@ func (k *topicFixture) source() string {
 	return fmt.Sprintf("sources: {in: {kafka: {brokers: [%q], topics: [%s], group: %[2]s, session-timeout: 6s}}}", k.broker.URL, k.name)
 }
 
-func TestOB9KafkaPartitionsLikeJava(t *testing.T) {
+// Rules: OB9
+func TestKafka_PartitionsLikeJava(t *testing.T) {
 	t.Parallel()
 	// The results of BuiltInPartitioner.partitionForKey(key, 7) in kafka-clients 4.4.0.
 	want := map[string]int32{"a": 5, "ab": 0, "abc": 4, "abcd": 5, "order-1": 4, "order-2": 1, "customer-12345678": 3, "été": 4}
@@ -107,7 +108,8 @@ func TestOB9KafkaPartitionsLikeJava(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-func TestOB9KafkaDeadLettersOnlyTheRejectedRecords(t *testing.T) {
+// Rules: OB9
+func TestKafka_DeadLettersOnlyTheRejectedRecords(t *testing.T) {
 	t.Parallel()
 	small, large := newTopicFixture(t, 1, "max.message.bytes=4000", "cleanup.policy=compact"), newTopicFixture(t, 1)
 	r := startReplica(t, e2e.SQLite(t).URL, small.destination("concurrency: 64, grace-period: 0s,", "{{ attributes.to }}"))
@@ -143,7 +145,8 @@ func TestOB9KafkaDeadLettersOnlyTheRejectedRecords(t *testing.T) {
 	require.Len(t, small.read(t, 30), 30)
 }
 
-func TestOB6KafkaMissingTopicDoesNotHoldTheDestination(t *testing.T) {
+// Rules: OB6
+func TestKafka_MissingTopicDoesNotHoldTheDestination(t *testing.T) {
 	t.Parallel()
 	k := newTopicFixture(t, 1)
 	k.name = uniqueName()
@@ -160,7 +163,8 @@ func TestOB6KafkaMissingTopicDoesNotHoldTheDestination(t *testing.T) {
 	r.await(t, 8, "queuebox_outbox_messages_total", `status="sent"`)
 }
 
-func TestOB14KafkaMissingTopicFromATemplateDoesNotBlockItsOrderingKey(t *testing.T) {
+// Rules: OB14
+func TestKafka_MissingTopicFromATemplateDoesNotBlockItsOrderingKey(t *testing.T) {
 	t.Parallel()
 	k := newTopicFixture(t, 1)
 	r := startReplica(t, e2e.SQLite(t).URL, k.destination("", "{{ topic }}"))
@@ -174,7 +178,9 @@ func TestOB14KafkaMissingTopicFromATemplateDoesNotBlockItsOrderingKey(t *testing
 }
 
 // A recreated topic has a new id, and its offsets start again.
-func TestIN5KafkaTopicIsRecreated(t *testing.T) {
+//
+// Rules: IN5
+func TestKafka_TopicIsRecreated(t *testing.T) {
 	t.Parallel()
 	k := newTopicFixture(t, 1)
 	r := startReplica(t, e2e.SQLite(t).URL, k.destination("", k.name)+"\n"+k.source())
@@ -190,7 +196,8 @@ func TestIN5KafkaTopicIsRecreated(t *testing.T) {
 	r.await(t, 2, "queuebox_inbox_messages_total", `status="stored"`)
 }
 
-func TestOB9KafkaRecordInFlightTimesOut(t *testing.T) {
+// Rules: OB9
+func TestKafka_RecordInFlightTimesOut(t *testing.T) {
 	k := newTopicFixture(t, 1)
 	r := startReplica(t, e2e.SQLite(t).URL, k.destination("timeout: 500ms,", k.name))
 	r.enqueue(t, &queueboxv1.EnqueueRequest{Queue: "out"})
@@ -209,7 +216,8 @@ func TestOB9KafkaRecordInFlightTimesOut(t *testing.T) {
 	r.await(t, 2, "queuebox_outbox_messages_total", `status="sent"`)
 }
 
-func TestIN5KafkaStoresEachCommittedRecordOnce(t *testing.T) {
+// Rules: IN5
+func TestKafka_StoresEachCommittedRecordOnce(t *testing.T) {
 	t.Parallel()
 	k := newTopicFixture(t, 1)
 	producer := k.client(t, kgo.TransactionalID(k.name))
@@ -237,7 +245,8 @@ func TestIN5KafkaStoresEachCommittedRecordOnce(t *testing.T) {
 	}
 }
 
-func TestIN7KafkaCommitsOnlyStoredRecords(t *testing.T) {
+// Rules: IN7
+func TestKafka_CommitsOnlyStoredRecords(t *testing.T) {
 	t.Parallel()
 	k, postgres := newTopicFixture(t, 2), dbserver.StartPostgres(t, dbserver.Options{})
 	producer := k.client(t)
@@ -264,7 +273,7 @@ func TestIN7KafkaCommitsOnlyStoredRecords(t *testing.T) {
 	require.Len(t, r.messages(t, "in"), 20)
 }
 
-func TestKafkaTLSAndSASL(t *testing.T) {
+func TestKafka_TLSAndSASL(t *testing.T) {
 	t.Parallel()
 	k, dir := newTopicFixture(t, 1), t.TempDir()
 	for name, password := range map[string]string{"right": dbserver.BrokerPassword, "wrong": "not-the-password"} {

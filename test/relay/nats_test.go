@@ -86,7 +86,8 @@ func natsTopicSender(t *testing.T, addr, options string) directSender {
 	return newDirectSender(t, nats.Protocol(), `url: "nats://%s", subject: "{{ topic }}", %s`, addr, options)
 }
 
-func TestOB11JetStreamDiscardsARepeatedSend(t *testing.T) {
+// Rules: OB11
+func TestNATS_JetStreamDiscardsARepeatedSend(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
 	s, d := natsTopicSender(t, f.broker.Addr(), ""), deliveryTo(f.name, "{}")
@@ -99,7 +100,8 @@ func TestOB11JetStreamDiscardsARepeatedSend(t *testing.T) {
 	assert.Equal(t, natsgo.Header{"Nats-Msg-Id": {d.ID}, "Content-Type": {"application/json"}}, got.Header)
 }
 
-func TestOB11FailuresDoNotAffectConcurrentSends(t *testing.T) {
+// Rules: OB11
+func TestNATS_FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, dbserver.StartNATSWith(t, `no_auth_user: a
 authorization: {users: [{user: a, permissions: {publish: {deny: "denied.>"}}}], timeout: 30}`))
@@ -132,7 +134,8 @@ authorization: {users: [{user: a, permissions: {publish: {deny: "denied.>"}}}], 
 	core.expect(t, deliveryTo("allowed", ""), "sent", "")
 }
 
-func TestOB14NATSUserWhoMayNotListStreamsStillFindsASubjectUnroutable(t *testing.T) {
+// Rules: OB14
+func TestNATS_UserWhoMayNotListStreamsStillFindsASubjectUnroutable(t *testing.T) {
 	t.Parallel()
 	b := dbserver.StartNATSWith(t, `no_auth_user: a
 authorization: {users: [{user: a, permissions: {publish: {deny: "$JS.API.STREAM.NAMES"}}}], timeout: 30}`)
@@ -140,7 +143,9 @@ authorization: {users: [{user: a, permissions: {publish: {deny: "$JS.API.STREAM.
 }
 
 // The mapping keeps the stream from answering, as if it had no leader.
-func TestOB14NATSStreamThatExistsIsNeverUnroutable(t *testing.T) {
+//
+// Rules: OB14
+func TestNATS_StreamThatExistsIsNeverUnroutable(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, dbserver.StartNATSWith(t, `no_auth_user: a
 mappings: {"moved.*": "nowhere.{{wildcard(1)}}"}
@@ -150,7 +155,8 @@ authorization: {users: [{user: a}], timeout: 30}`))
 	natsTopicSender(t, f.broker.Addr(), "").expect(t, deliveryTo("moved.a", ""), "retry", "the stream is unavailable")
 }
 
-func TestOB11CoreNATSNeedsNoStreamOrSubscriber(t *testing.T) {
+// Rules: OB11
+func TestNATS_CoreNATSNeedsNoStreamOrSubscriber(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
 	s, subject := natsTopicSender(t, f.broker.Addr(), "core: true"), uniqueName()
@@ -164,7 +170,8 @@ func TestOB11CoreNATSNeedsNoStreamOrSubscriber(t *testing.T) {
 	assert.Equal(t, "received", string(got.Data))
 }
 
-func TestOB11FailedSendsAreNotBufferedForReconnection(t *testing.T) {
+// Rules: OB11
+func TestNATS_FailedSendsAreNotBufferedForReconnection(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
 	p := proxy.New(t, f.broker.Addr())
@@ -185,7 +192,7 @@ func TestOB11FailedSendsAreNotBufferedForReconnection(t *testing.T) {
 	assert.Equal(t, 2, f.length(t))
 }
 
-func TestNATSAuthenticationAndTLS(t *testing.T) {
+func TestNATS_AuthenticationAndTLS(t *testing.T) {
 	t.Parallel()
 	expect := func(b *dbserver.Broker, options, outcome, text string) {
 		t.Helper()
@@ -249,7 +256,8 @@ func newNATSIdentity(t *testing.T, kind nkeys.PrefixByte, issuer *natsIdentity) 
 	return id, jwt + "." + encode(signature)
 }
 
-func TestIN5NATSKeyIdentifiesAMessageOfAStream(t *testing.T) {
+// Rules: IN5
+func TestNATS_KeyIdentifiesAMessageOfAStream(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
 	f.publish(t, "same")
@@ -271,7 +279,8 @@ func TestIN5NATSKeyIdentifiesAMessageOfAStream(t *testing.T) {
 	assert.Equal(t, map[string]string{"topic": f.name}, stored[0].GetAttributes())
 }
 
-func TestIN7NATSKeepsOrderAcrossReplicasByDefault(t *testing.T) {
+// Rules: IN7
+func TestNATS_KeepsOrderAcrossReplicasByDefault(t *testing.T) {
 	t.Parallel()
 	f, db := newNATSFixture(t, natsBroker.get(t)), e2e.Postgres(t)
 	config := "sources: {in: {" + f.source("in", "ack-wait: 1s") + "}}"
@@ -288,7 +297,8 @@ func TestIN7NATSKeepsOrderAcrossReplicasByDefault(t *testing.T) {
 	assert.Equal(t, 1, f.consumer(t).Config.MaxAckPending)
 }
 
-func TestIN7NATSMessagesStayInProgressWhileTheQueueIsFull(t *testing.T) {
+// Rules: IN7
+func TestNATS_MessagesStayInProgressWhileTheQueueIsFull(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
 	_, err := f.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "in", MaxAckPending: 1, AckWait: time.Hour})
@@ -329,7 +339,8 @@ func TestIN7NATSMessagesStayInProgressWhileTheQueueIsFull(t *testing.T) {
 	}
 }
 
-func TestIN1NATSRefusesAConsumerThatCanLoseMessages(t *testing.T) {
+// Rules: IN1
+func TestNATS_RefusesAConsumerThatCanLoseMessages(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
 	f.publish(t, "unread")

@@ -15,7 +15,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-func TestRL9AMQPPropertiesReachWorkersAndDestinations(t *testing.T) {
+// Rules: RL9
+func TestProperties_AMQPPropertiesReachWorkersAndDestinations(t *testing.T) {
 	t.Parallel()
 	from, to := newAMQPFixture(t, nil), newAMQPFixture(t, nil)
 	sent := amqp091.Publishing{
@@ -53,7 +54,8 @@ destinations: {in: {send-attributes: [%s], amqp: {%s, routing-key: %s}}}`, names
 	require.NotContains(t, got.Headers, "amqp-type")
 }
 
-func TestOB3AMQPRefusesOnlyInvalidProperties(t *testing.T) {
+// Rules: OB3
+func TestProperties_AMQPRefusesOnlyInvalidProperties(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
 	s := f.sender(t, f.broker.Addr())
@@ -72,7 +74,8 @@ func TestOB3AMQPRefusesOnlyInvalidProperties(t *testing.T) {
 	send("amqp-user-id", "another", "sent")
 }
 
-func TestRL9KafkaTimestampAndRepeatedHeadersReachADestination(t *testing.T) {
+// Rules: RL9
+func TestProperties_KafkaTimestampAndRepeatedHeadersReachADestination(t *testing.T) {
 	t.Parallel()
 	from, to := newTopicFixture(t, 2), newTopicFixture(t, 1)
 	at := time.UnixMilli(time.Now().Add(-time.Hour).UnixMilli())
@@ -92,7 +95,8 @@ func TestRL9KafkaTimestampAndRepeatedHeadersReachADestination(t *testing.T) {
 	}, r.messages(t, "out")[0].GetAttributes())
 }
 
-func TestRL9NATSPositionAndRepeatedHeadersReachADestination(t *testing.T) {
+// Rules: RL9
+func TestProperties_NATSPositionAndRepeatedHeadersReachADestination(t *testing.T) {
 	t.Parallel()
 	from, to := newNATSFixture(t, natsBroker.get(t)), newNATSFixture(t, natsBroker.get(t))
 	_, err := from.js.PublishMsg(t.Context(), &natsgo.Msg{Subject: from.name, Header: natsgo.Header{"Hop": {"a, b", "c"}}})

@@ -31,7 +31,8 @@ func (f *feed) awaitAcknowledgements(t *testing.T, r *replica) {
 	require.True(t, acknowledged(), "the broker requeued an event")
 }
 
-func TestIN3IN5IN7RedeliveredEventsAreStoredOnceAndInKeyOrder(t *testing.T) {
+// Rules: IN3, IN5, IN7
+func TestReceivers_RedeliveredEventsAreStoredOnceAndInKeyOrder(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
 		const keys, total = 3, 30
@@ -60,7 +61,8 @@ func TestIN3IN5IN7RedeliveredEventsAreStoredOnceAndInKeyOrder(t *testing.T) {
 	})
 }
 
-func TestIN1NothingIsAcknowledgedWhileTheDatabaseIsDown(t *testing.T) {
+// Rules: IN1
+func TestReceivers_NothingIsAcknowledgedWhileTheDatabaseIsDown(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
 		f, storage := p.newFeed(t), e2e.Postgres(t).URL
@@ -95,7 +97,8 @@ func TestIN1NothingIsAcknowledgedWhileTheDatabaseIsDown(t *testing.T) {
 	})
 }
 
-func TestIN8AnUnusableEventDoesNotBlockTheNextOne(t *testing.T) {
+// Rules: IN8
+func TestReceivers_AnUnusableEventDoesNotBlockTheNextOne(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
 		f := p.newFeed(t)
@@ -116,7 +119,8 @@ func TestIN8AnUnusableEventDoesNotBlockTheNextOne(t *testing.T) {
 	})
 }
 
-func TestRL6OB2TraceContextAndOriginPassThroughEveryStage(t *testing.T) {
+// Rules: RL6, OB2
+func TestReceivers_TraceContextAndOriginPassThroughEveryStage(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
 		const traceID = "4bf92f3577b34da6a3ce929d0e0e4736"

@@ -25,7 +25,8 @@ func (r *replica) run(t *testing.T, args ...string) (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-func TestIN9OneCommandReplaysRejectedEvents(t *testing.T) {
+// Rules: IN9
+func TestRejected_OneCommandReplaysRejectedEvents(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
 		f, storage := p.newFeed(t), e2e.Postgres(t).URL
@@ -60,7 +61,7 @@ func TestIN9OneCommandReplaysRejectedEvents(t *testing.T) {
 	})
 }
 
-func TestInboxGuideStoresEveryGitHubExample(t *testing.T) {
+func TestRejected_InboxGuideStoresEveryGitHubExample(t *testing.T) {
 	t.Parallel()
 	const secret = "the guide's secret"
 	var examples []struct{ Type, Body, Signature string }

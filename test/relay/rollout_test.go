@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-func TestRL8ReplicaWithoutARouteLeavesMessagesToTheOther(t *testing.T) {
+// Rules: RL8
+func TestRollout_ReplicaWithoutARouteLeavesMessagesToTheOther(t *testing.T) {
 	t.Parallel()
 	db := e2e.Postgres(t)
 	updated := startReplica(t, db.URL, `routers: {in: {routes: [{topic: new, to: [out]}]}}`)

@@ -57,8 +57,10 @@ func distinctBodies(t *testing.T, all []arrival) (bodies [][]byte) {
 
 // This test freezes the shared brokers, so it does not run in parallel with other tests.
 //
+// Rules: OB1, OB4
+//
 //nolint:tparallel // see above
-func TestOB1OB4CompletionFollowsTheAcknowledgementAndKeysStayInOrder(t *testing.T) {
+func TestSenders_CompletionFollowsTheAcknowledgementAndKeysStayInOrder(t *testing.T) {
 	eachProtocol(t, func(t *testing.T, p protocol) {
 		const keys, perKey = 3, 4
 		s := p.newSink(t)
@@ -85,7 +87,8 @@ func TestOB1OB4CompletionFollowsTheAcknowledgementAndKeysStayInOrder(t *testing.
 	})
 }
 
-func TestOB2OB3BodyAndHeadersArrive(t *testing.T) {
+// Rules: OB2, OB3
+func TestSenders_BodyAndHeadersArrive(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
 		raw, cloud := p.newSink(t), p.newSink(t)

@@ -28,13 +28,13 @@ func TestPolyglotDemo(t *testing.T) {
 	}
 }
 
-func TestPolyglotDemoStopsOnInterrupt(t *testing.T) {
+func TestDemo_PolyglotDemoStopsOnInterrupt(t *testing.T) {
 	out, code := runDemo(t, "== order-1")
 	require.NotZero(t, code, out)
 	require.Contains(t, out, "== order-1")
 }
 
-func TestPolyglotDemoNamesMissingToolchains(t *testing.T) {
+func TestDemo_PolyglotDemoNamesMissingToolchains(t *testing.T) {
 	bin := t.TempDir()
 	for _, name := range []string{"bash", "dirname"} {
 		require.NoError(t, os.Symlink(need.Program(t, name), filepath.Join(bin, name)))

@@ -48,9 +48,9 @@ assert browser.post(f"/admin/documents/delete/{Document.objects.get().pk}/").sta
 END_OF_FILE
 `
 
-// TestWagtailDeletesFileAfterOutage runs an application that was written without QueueBox in mind.
+// TestWagtail_DeletesFileAfterOutage runs an application that was written without QueueBox in mind.
 // Wagtail enqueues the removal of a document's file from an on_commit hook.
-func TestWagtailDeletesFileAfterOutage(t *testing.T) {
+func TestWagtail_DeletesFileAfterOutage(t *testing.T) {
 	requireSDK(t, "python")
 	need.Program(t, "python3.13")
 	a := newApplication(t, copyTrackedFiles(t))

@@ -54,7 +54,7 @@ func firstDeadlock(text string, excused []string) int {
 	return -1
 }
 
-func TestDeadlocksAreRecognized(t *testing.T) {
+func TestDeadlocks_AreRecognized(t *testing.T) {
 	const healthy = "10:00:00 INFO ready\n"
 	require.Equal(t, -1, firstDeadlock(healthy, nil))
 	for _, line := range []string{

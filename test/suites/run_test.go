@@ -58,7 +58,7 @@ func succeed(t *testing.T, table []suite, args ...string) string {
 	return out.String()
 }
 
-func TestResumeRunsOnlyWhatHasNotPassedAndKeepsFailures(t *testing.T) {
+func TestRun_ResumeRunsOnlyWhatHasNotPassedAndKeepsFailures(t *testing.T) {
 	newRepository(t)
 	table := []suite{
 		fake("early", ""),
@@ -95,7 +95,7 @@ func TestResumeRunsOnlyWhatHasNotPassedAndKeepsFailures(t *testing.T) {
 	require.Contains(t, succeed(t, table, "report", "all"), notComplete+": 0 of 3")
 }
 
-func TestLaterFailureRevokesAPass(t *testing.T) {
+func TestRun_LaterFailureRevokesAPass(t *testing.T) {
 	newRepository(t)
 	succeed(t, []suite{fake("a", "")}, "run", "a")
 	table := []suite{fake("a", "false")}
@@ -103,7 +103,7 @@ func TestLaterFailureRevokesAPass(t *testing.T) {
 	require.Contains(t, succeed(t, table, "report", "all"), notComplete)
 }
 
-func TestPartialRunIsNotAPass(t *testing.T) {
+func TestRun_PartialRunIsNotAPass(t *testing.T) {
 	for name, tc := range map[string]struct {
 		variable, value string
 		before, command string
@@ -138,7 +138,7 @@ func TestPartialRunIsNotAPass(t *testing.T) {
 	}
 }
 
-func TestPassDoesNotCoverAChangedTree(t *testing.T) {
+func TestRun_PassDoesNotCoverAChangedTree(t *testing.T) {
 	newRepository(t)
 	table := []suite{fake("a", "")}
 	succeed(t, table, "resume", "all")
@@ -147,20 +147,20 @@ func TestPassDoesNotCoverAChangedTree(t *testing.T) {
 	require.Equal(t, []string{"a", "a"}, ran(t))
 }
 
-func TestRunsOutsideARepository(t *testing.T) {
+func TestRuns_OutsideARepository(t *testing.T) {
 	newRepository(t)
 	t.Setenv("GIT_DIR", t.TempDir())
 	require.Contains(t, succeed(t, []suite{fake("a", "")}, "run", "a"), "not counted: git found no commit")
 }
 
-func TestUnknownSuiteRunsNothing(t *testing.T) {
+func TestRun_UnknownSuiteRunsNothing(t *testing.T) {
 	newRepository(t)
 	err := execute(t.Context(), io.Discard, []suite{fake("a", "")}, []string{"run", "a", "typo"})
 	require.EqualError(t, err, `no suite is named "typo"; make suites lists them`)
 	require.Empty(t, ran(t))
 }
 
-func TestSuitesShareTheMachineUnlessAlone(t *testing.T) {
+func TestRun_SuitesShareTheMachineUnlessAlone(t *testing.T) {
 	newRepository(t)
 	// Each end of a named pipe waits for the other, so a and b can only run together.
 	shell(t, "mkfifo .tools/pipe")
@@ -174,7 +174,7 @@ func TestSuitesShareTheMachineUnlessAlone(t *testing.T) {
 	succeed(t, table, "run", "all")
 }
 
-func TestFlagsReachTheCommand(t *testing.T) {
+func TestRun_FlagsReachTheCommand(t *testing.T) {
 	newRepository(t)
 	t.Setenv("TESTFLAGS", "-run 'A|B'")
 	s := fake("a", `printf '<%s>' $FLAGS`)
@@ -182,7 +182,7 @@ func TestFlagsReachTheCommand(t *testing.T) {
 	require.Regexp(t, `<-p=\d+><-parallel=7><-run><A\|B>`, succeed(t, []suite{s}, "run", "a"))
 }
 
-func TestInterruptStopsEveryProcessAndRecordsNothing(t *testing.T) {
+func TestRun_InterruptStopsEveryProcessAndRecordsNothing(t *testing.T) {
 	newRepository(t)
 	shell(t, "mkfifo .tools/started .tools/server")
 	// The script cleans up and then claims success. Like any background job, its server ignores SIGINT.

@@ -40,7 +40,7 @@ func read(t *testing.T, name string) string {
 	return string(text)
 }
 
-func TestEachNameSelectsOneValidCommand(t *testing.T) {
+func TestTable_EachNameSelectsOneValidCommand(t *testing.T) {
 	for _, s := range table() {
 		require.Equal(t, []string{s.name}, names(group(t, s.name)))
 		out, err := exec.Command(need.Program(t, "bash"), "-nc", s.command).CombinedOutput()
@@ -48,7 +48,7 @@ func TestEachNameSelectsOneValidCommand(t *testing.T) {
 	}
 }
 
-func TestOmittedPackagesHaveASuite(t *testing.T) {
+func TestTable_OmittedPackagesHaveASuite(t *testing.T) {
 	t.Chdir("../..")
 	for _, dir := range ownSuite() {
 		require.DirExists(t, dir)
@@ -71,7 +71,7 @@ func grep(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-func TestEveryTestWithASuffixHasASuite(t *testing.T) {
+func TestTable_EveryTestWithASuffixHasASuite(t *testing.T) {
 	t.Chdir("../..")
 	runFlag := regexp.MustCompile(`-run '?([^' ]+)`)
 	for suffix, suites := range map[string][]suite{"_NoRace": group(t, "norace"), "_Torture": group(t, groupTorture)} {
@@ -86,7 +86,7 @@ func TestEveryTestWithASuffixHasASuite(t *testing.T) {
 	}
 }
 
-func TestEverySuiteHasAJobAndIsDocumented(t *testing.T) {
+func TestTable_EverySuiteHasAJobAndIsDocumented(t *testing.T) {
 	t.Chdir("../..")
 	var workflow struct {
 		Jobs map[string]struct {
@@ -103,7 +103,7 @@ func TestEverySuiteHasAJobAndIsDocumented(t *testing.T) {
 	}
 }
 
-func TestMentionedSuitesExist(t *testing.T) {
+func TestTable_MentionedSuitesExist(t *testing.T) {
 	t.Chdir("../..")
 	out := grep(t, "-hoE", " SUITE=[a-z0-9-]+")
 	for _, m := range regexp.MustCompile(`=(.+)`).FindAllStringSubmatch(out, -1) {
@@ -113,14 +113,14 @@ func TestMentionedSuitesExist(t *testing.T) {
 	}
 }
 
-func TestCIRunsTheReadmeCommands(t *testing.T) {
+func TestTable_CIRunsTheReadmeCommands(t *testing.T) {
 	script := read(t, "../../.ci/run")
 	for _, command := range []string{"make demo", "make test", "make check", "make test SUITE=" + groupSmoke} {
 		require.Contains(t, script, "step "+command+"\n")
 	}
 }
 
-func TestHelpFitsOnOneScreen(t *testing.T) {
+func TestTable_HelpFitsOnOneScreen(t *testing.T) {
 	out, err := exec.Command(need.Program(t, "make"), "--no-print-directory", "-C", "../..", "help").Output()
 	require.NoError(t, err)
 	lines := strings.Split(strings.TrimSuffix(string(out), "\n"), "\n")
@@ -130,7 +130,7 @@ func TestHelpFitsOnOneScreen(t *testing.T) {
 	}
 }
 
-func TestQuickSuiteNamesExistingTests(t *testing.T) {
+func TestTable_QuickSuiteNamesExistingTests(t *testing.T) {
 	t.Chdir("../..")
 	list := regexp.MustCompile(`five_calls='\^Test\((.+)\)`).FindStringSubmatch(read(t, "scripts/quick-test"))[1]
 	tests := grep(t, "-h", "^func Test", "test/e2e")

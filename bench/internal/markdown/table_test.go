@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestColumnsLineUp(t *testing.T) {
+func TestTable_ColumnsLineUp(t *testing.T) {
 	const want = `| Engine   | CPU µs |
 | ---      | ---    |
 | postgres | 7      |

@@ -20,7 +20,7 @@ func TestParseStat(t *testing.T) {
 	}
 }
 
-func TestBusyIsAllButIdle(t *testing.T) {
+func TestProcfs_BusyIsAllButIdle(t *testing.T) {
 	got, err := busy("cpu  1 2 3 1000 2000 4 5 6 7 8\ncpu0 9 9 9 9 9 9 9 9 9 9\n")
 	require.NoError(t, err)
 	require.Equal(t, 210*time.Millisecond, got)
@@ -38,7 +38,7 @@ func TestDescends(t *testing.T) {
 	require.False(t, descends(all, 30, 10), "a cycle must terminate")
 }
 
-func TestCPUOfThisProcess(t *testing.T) {
+func TestProcfs_CPUOfThisProcess(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		need.Missing(t, "linux", "CPU time is read from /proc")
 	}

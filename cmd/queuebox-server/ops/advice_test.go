@@ -309,7 +309,7 @@ func (s *scene) repair(in *incident, command string) {
 	require.Nil(s.t, s.problem(in.cause))
 }
 
-func TestAdviceRepairsTheIncidentAndNothingElse(t *testing.T) {
+func TestAdvice_RepairsTheIncidentAndNothingElse(t *testing.T) {
 	t.Parallel()
 	documented := documentedCommands(t)
 	for i, in := range slices.Concat(messageIncidents(), queueIncidents()) {
@@ -329,7 +329,7 @@ func TestAdviceRepairsTheIncidentAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestEveryRepairCommandHasAnIncident(t *testing.T) {
+func TestAdvice_EveryRepairCommandHasAnIncident(t *testing.T) {
 	// These commands repair no queue. Other tests run migrate, and enqueue is part of an example.
 	others := regexp.MustCompile(`^(\w+ list|messages (get|count|errors)|batch get|explain|groups$|doctor|migrate|enqueue)\b`)
 	var explained, documented []string
@@ -419,7 +419,7 @@ func explainedShapes(t *testing.T) (shapes []string) {
 	return shapes
 }
 
-func TestHealthyWorkloadsRaiseNoProblem(t *testing.T) {
+func TestAdvice_HealthyWorkloadsRaiseNoProblem(t *testing.T) {
 	t.Parallel()
 	// The run is longer than any rule needs to see a trend.
 	const tick, ticks = 10 * time.Second, 25

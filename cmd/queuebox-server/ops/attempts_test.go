@@ -8,7 +8,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestS15_S16_GetShowsTimesAndFailedAttempts(t *testing.T) {
+// Rules: S15, S16
+func TestAttempts_GetShowsTimesAndFailedAttempts(t *testing.T) {
 	b := serve(t)
 	b.enqueue("first")
 	id := b.deadLetterNext("no_paper", "out of\npaper")
@@ -18,7 +19,8 @@ func TestS15_S16_GetShowsTimesAndFailedAttempts(t *testing.T) {
 	require.Empty(t, b.objects("messages", "list", "jobs")[0]["failedAttempts"])
 }
 
-func TestR8_MaxAttemptDurationFlag(t *testing.T) {
+// Rules: R8
+func TestAttempts_MaxAttemptDurationFlag(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--lease=5m", "--max-attempt-duration=10m")
 	require.Contains(t, b.ok("queues", "get", "jobs"), "10m per attempt")

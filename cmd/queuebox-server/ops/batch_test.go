@@ -14,7 +14,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestBatchFlagsAndCommands(t *testing.T) {
+func TestBatch_FlagsAndCommands(t *testing.T) {
 	b := serve(t)
 	require.ErrorContains(t, b.run("enqueue", "jobs", "--require-success").err, "--require-success (require_success)")
 	b.ok("queues", "create", "home")
@@ -53,11 +53,11 @@ func serveHalfCancelledBatch(t *testing.T, failures int64) *fixture {
 	}))
 }
 
-func TestBatchCancelContinuesAfterAnOutageInItsFirstCall(t *testing.T) {
+func TestBatch_CancelContinuesAfterAnOutageInItsFirstCall(t *testing.T) {
 	serveHalfCancelledBatch(t, 1).ok("batch", "cancel", "jobs", "b", "--yes")
 }
 
-func TestInterruptedCancellationOfABatchIsReported(t *testing.T) {
+func TestBatch_InterruptedCancellationOfABatchIsReported(t *testing.T) {
 	b := serveHalfCancelledBatch(t, 1)
 	b.env.RetryFor = -time.Second
 	require.ErrorContains(t, b.run("batch", "cancel", "jobs", "b", "--yes").err, "run the command again")

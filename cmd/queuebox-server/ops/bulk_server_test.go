@@ -15,7 +15,7 @@ func (b *fixture) countState(state string) int {
 	return len(b.objects("messages", "list", "jobs", "--all", "--state", state))
 }
 
-func TestRedriveOnARealServer(t *testing.T) {
+func TestBulkServer_RedriveOnARealServer(t *testing.T) {
 	b := serve(t)
 	b.fill(2300)
 	b.deadLetterAll()
@@ -38,7 +38,7 @@ func TestRedriveOnARealServer(t *testing.T) {
 	require.Contains(t, text, " 1/3 ", "--max-attempts adds to the attempts already made")
 }
 
-func TestPurgeOnARealServer(t *testing.T) {
+func TestBulkServer_PurgeOnARealServer(t *testing.T) {
 	b := serve(t)
 	b.fill(1500)
 	b.deadLetterAll()
@@ -56,7 +56,7 @@ func TestPurgeOnARealServer(t *testing.T) {
 	requireFailure(t, b.run("redrive", "nowhere", "--all-dead").err, "QUEUE_NOT_FOUND")
 }
 
-func TestCancelWithAFilter(t *testing.T) {
+func TestBulkServer_CancelWithAFilter(t *testing.T) {
 	b := serve(t)
 	held := b.enqueue("x")
 	token := b.claim().GetClaimToken()
@@ -75,7 +75,7 @@ func TestCancelWithAFilter(t *testing.T) {
 	require.Equal(t, ready, b.object("messages", "list", "jobs", "--status=ready")["messageId"])
 }
 
-func TestExplainOnARealServer(t *testing.T) {
+func TestBulkServer_ExplainOnARealServer(t *testing.T) {
 	t.Parallel() // the list of workers takes 2 seconds
 	b := serve(t)
 	b.enqueue("x")

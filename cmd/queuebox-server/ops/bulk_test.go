@@ -102,7 +102,7 @@ func continuation(t *testing.T, stderr string) []string {
 	return strings.Fields(found[1])
 }
 
-func TestRedriveContinuesFromItsPreview(t *testing.T) {
+func TestBulk_RedriveContinuesFromItsPreview(t *testing.T) {
 	h := &backlog{left: 2500}
 	got := h.serve(t).run("redrive", "jobs", "--error-contains=printer", "--spread=10m", "--max-attempts=3")
 	require.NoError(t, got.err)
@@ -122,7 +122,7 @@ redriven 2,000 of 2,500, 80% done
 `, got.stderr)
 }
 
-func TestRedriveStopsAtMax(t *testing.T) {
+func TestBulk_RedriveStopsAtMax(t *testing.T) {
 	h := &backlog{left: 5000}
 	b := h.serve(t)
 	got := b.run("redrive", "jobs", "--all-dead", "--max", "1500")
@@ -132,7 +132,7 @@ func TestRedriveStopsAtMax(t *testing.T) {
 	require.Equal(t, "5,000 messages in queue jobs were redriven\n", b.ok(continuation(t, got.stderr)...))
 }
 
-func TestAccountNamesSkippedMessages(t *testing.T) {
+func TestBulk_AccountNamesSkippedMessages(t *testing.T) {
 	changed := &queueboxv1.SkippedMessages{Reason: queueboxv1.SkipReason_SKIP_REASON_CHANGED, MessageCount: 7, MessageIds: []string{"a", "b", "c"}}
 	locked := &queueboxv1.SkippedMessages{Reason: queueboxv1.SkipReason_SKIP_REASON_LOCKED, MessageCount: 1, MessageIds: []string{"d"}}
 	h := &backlog{left: 2, skipped: []*queueboxv1.SkippedMessages{changed}}
@@ -145,7 +145,7 @@ func TestAccountNamesSkippedMessages(t *testing.T) {
 	requireFailure(t, got.err, "1 message was locked")
 }
 
-func TestDryRunChangesNothing(t *testing.T) {
+func TestBulk_DryRunChangesNothing(t *testing.T) {
 	h := &backlog{left: 1234}
 	b := h.serve(t)
 	require.Equal(t, "1,234 messages in queue jobs would be redriven\n", b.ok("redrive", "jobs", "--all-dead", "--dry-run"))
@@ -155,7 +155,7 @@ func TestDryRunChangesNothing(t *testing.T) {
 	require.Empty(t, h.requests)
 }
 
-func TestPurgeRequiresFilterAndConfirmation(t *testing.T) {
+func TestBulk_PurgeRequiresFilterAndConfirmation(t *testing.T) {
 	h := &backlog{left: 12}
 	b := h.serve(t)
 	requireUsage(t, b.run("purge", "jobs", "--yes").err, "specify a filter")
@@ -202,7 +202,7 @@ func unavailable(t *testing.T) error {
 	return st.Err()
 }
 
-func TestLostResponsesAreRetriedWithTheSameToken(t *testing.T) {
+func TestBulk_LostResponsesAreRetriedWithTheSameToken(t *testing.T) {
 	h := &backlog{left: 5000}
 	h.after = func(call int) error {
 		if call == 1 || call == 3 || call == 4 {
@@ -218,7 +218,7 @@ func TestLostResponsesAreRetriedWithTheSameToken(t *testing.T) {
 	require.EqualValues(t, 3500, h.left)
 }
 
-func TestLastingFailurePrintsHowToContinue(t *testing.T) {
+func TestBulk_LastingFailurePrintsHowToContinue(t *testing.T) {
 	full, err := status.New(codes.ResourceExhausted, "the queue is full").WithDetails(errorInfo("QUEUE_FULL"))
 	require.NoError(t, err)
 	for reason, failure := range map[string]error{"QUEUE_FULL": full.Err(), "DRAINING": unavailable(t)} {
@@ -247,14 +247,14 @@ func TestLastingFailurePrintsHowToContinue(t *testing.T) {
 	}
 }
 
-func TestContinuationIsQuotedForTheShell(t *testing.T) {
+func TestBulk_ContinuationIsQuotedForTheShell(t *testing.T) {
 	k, err := parser(t, &Env{}, nil).Parse([]string{"purge", "--search", "it's $5", "--resume=old", "--yes", "--", "-q"})
 	require.NoError(t, err)
 	require.Equal(t, `queuebox-server purge --search 'it'\''s $5' --yes --resume=new -- -q`, commandWith(k, "--yes", "--resume=new"))
 }
 
 // After an interrupt, the command must finish its current call so that its account is accurate.
-func TestInterruptStopsBetweenCalls(t *testing.T) {
+func TestBulk_InterruptStopsBetweenCalls(t *testing.T) {
 	h := &backlog{left: 9000}
 	ctx, cancel := context.WithCancel(t.Context())
 	h.after = func(call int) error {

@@ -108,7 +108,7 @@ func TestConnectionRefused(t *testing.T) {
 	}
 }
 
-func TestNonQueueBoxErrors(t *testing.T) {
+func TestErrors_NonQueueBoxErrors(t *testing.T) {
 	empty := serveFake(t, &fake{})
 	requireFailure(t, empty.run("queues", "list").err, "does not support this RPC; check that it is an up-to-date QueueBox server")
 
@@ -125,7 +125,7 @@ func TestNonQueueBoxErrors(t *testing.T) {
 	requireFailure(t, odd.run("queues", "get", "jobs").err, `returned Internal: a\x1bb; is it a QueueBox server?`)
 }
 
-func TestErrorIncludesReasonAndMetadata(t *testing.T) {
+func TestError_IncludesReasonAndMetadata(t *testing.T) {
 	s := &session{server: "here:1"}
 	st, err := status.New(codes.Unimplemented, "ExplainMessage is not supported").
 		WithDetails(errorInfo("UNIMPLEMENTED"))
@@ -156,7 +156,7 @@ func TestHTTPPortHint(t *testing.T) {
 	requireFailure(t, newFixture(t, lis.Addr().String()).run("queues", "list").err, "not its --http-listen or --metrics-listen address")
 }
 
-func TestAuthenticationHintOnlyWithoutCredential(t *testing.T) {
+func TestErrors_AuthenticationHintOnlyWithoutCredential(t *testing.T) {
 	for cause, hint := range map[string]string{"MISSING": "; set QUEUEBOX_TOKEN or --token-file", "INVALID": "", "UNMAPPED": ""} {
 		st, err := status.New(codes.Unauthenticated, "rejected").WithDetails(errorInfo("UNAUTHENTICATED", "cause", cause))
 		require.NoError(t, err)
@@ -164,7 +164,7 @@ func TestAuthenticationHintOnlyWithoutCredential(t *testing.T) {
 	}
 }
 
-func TestInvalidConnectionFlags(t *testing.T) {
+func TestErrors_InvalidConnectionFlags(t *testing.T) {
 	b := newFixture(t, "127.0.0.1:1")
 	for _, tt := range []struct {
 		args []string
@@ -199,7 +199,7 @@ func TestTLS(t *testing.T) {
 
 // No admin command flag may have the same name as a server option. Otherwise the environment
 // variable meant for the server would also set the flag.
-func TestFlagsDoNotCollideWithServerOptions(t *testing.T) {
+func TestErrors_FlagsDoNotCollideWithServerOptions(t *testing.T) {
 	p := parser(t, &Env{}, nil)
 	options := map[string]bool{}
 	for _, o := range serverOptions() {

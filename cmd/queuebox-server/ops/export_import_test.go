@@ -28,7 +28,7 @@ func (b *fixture) importLines(lines ...string) outcome {
 	return b.run("import", "jobs")
 }
 
-func TestImportStopsAtABadLineAndContinues(t *testing.T) {
+func TestExportImport_ImportStopsAtABadLineAndContinues(t *testing.T) {
 	b := serve(t)
 	lines := pendingLines(importLines + 10)
 	good := pendingLines(len(lines))
@@ -58,7 +58,7 @@ func TestImportStopsAtABadLineAndContinues(t *testing.T) {
 	require.Equal(t, "4 messages were imported into queue jobs; 506 were already present\n", got.stdout)
 }
 
-func TestImportContinuesOnceAFullQueueHasRoom(t *testing.T) {
+func TestExportImport_ImportContinuesOnceAFullQueueHasRoom(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--max-messages=6")
 	lines := append([]string{`{"idempotencyKey":"c","state":"MESSAGE_STATE_COMPLETED"}`}, pendingLines(10)...)
@@ -72,7 +72,7 @@ func TestImportContinuesOnceAFullQueueHasRoom(t *testing.T) {
 	require.Equal(t, "4 messages were imported into queue jobs; 7 were already present\n", got.stdout)
 }
 
-func TestExportedMessagesAreImportedAsTheyWere(t *testing.T) {
+func TestExportImport_ExportedMessagesAreImportedAsTheyWere(t *testing.T) {
 	source := serve(t)
 	source.enqueue("dead")
 	source.deadLetterNext("code", "no such printer")
@@ -116,7 +116,7 @@ func TestExportedMessagesAreImportedAsTheyWere(t *testing.T) {
 	}
 }
 
-func TestExportAndImportSayWhatHappensToBatches(t *testing.T) {
+func TestExport_AndImportSayWhatHappensToBatches(t *testing.T) {
 	source := serve(t)
 	source.ok("enqueue", "jobs", "--batch-key=b")
 	source.ok("enqueue", "jobs", "--after-batch=b")
@@ -138,7 +138,7 @@ func TestExportAndImportSayWhatHappensToBatches(t *testing.T) {
 	require.NoError(t, serve(t).importLines(exported.stdout).err)
 }
 
-func TestFailedExportLeavesNoFile(t *testing.T) {
+func TestExportImport_FailedExportLeavesNoFile(t *testing.T) {
 	dir := t.TempDir()
 	requireFailure(t, serve(t).run("export", "missing", filepath.Join(dir, "out")).err, "QUEUE_NOT_FOUND")
 	left, err := os.ReadDir(dir)
@@ -146,7 +146,7 @@ func TestFailedExportLeavesNoFile(t *testing.T) {
 	require.Empty(t, left)
 }
 
-func TestExportWarnsOfRowsOutsideTheQueue(t *testing.T) {
+func TestExport_WarnsOfRowsOutsideTheQueue(t *testing.T) {
 	for _, tc := range []struct {
 		outside *queueboxv1.ListRefusedMessagesResponse
 		warning string

@@ -9,7 +9,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestEmptyConditionsAreRefused(t *testing.T) {
+func TestFilter_EmptyConditionsAreRefused(t *testing.T) {
 	b := serve(t)
 	_, err := b.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: "q", GroupKey: "g"})
 	require.NoError(t, err)
@@ -51,7 +51,7 @@ func TestEmptyConditionsAreRefused(t *testing.T) {
 	require.Contains(t, b.ok("purge", "q", "--yes", "--group-key=g"), "1 message")
 }
 
-func TestChangingEverythingNeedsAll(t *testing.T) {
+func TestFilter_ChangingEverythingNeedsAll(t *testing.T) {
 	b := serve(t)
 	b.enqueue("x")
 	for _, command := range []string{
@@ -71,7 +71,7 @@ func TestChangingEverythingNeedsAll(t *testing.T) {
 	requireUsage(t, b.run("redrive", "jobs", "--all-dead", "--since=1h").err, "--all-dead: cannot be combined")
 }
 
-func TestRefusedConditionsNameTheirFlags(t *testing.T) {
+func TestFilter_RefusedConditionsNameTheirFlags(t *testing.T) {
 	b := serve(t)
 	b.enqueue("x")
 	for command, want := range map[string]string{

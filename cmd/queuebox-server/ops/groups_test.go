@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestGroupFlagsAndCommand(t *testing.T) {
+func TestGroup_FlagsAndCommand(t *testing.T) {
 	b := serve(t)
 	out := b.ok("queues", "create", "jobs", "--max-in-flight-per-group=1", "--group-override=a=b=2,0.5", "--group-override=vip=5")
 	require.Regexp(t, `per group +max in flight 1, max claims unlimited\noverrides +a=b=2,0.5 vip=5\n`, out)
@@ -28,7 +28,7 @@ func TestGroupFlagsAndCommand(t *testing.T) {
 	require.Regexp(t, `replaced by +`+latest, b.run("messages", "wait", "jobs", old).stdout)
 }
 
-func TestPausesAndLimitsOfGroupsLeaveEachOtherAlone(t *testing.T) {
+func TestGroups_PausesAndLimitsOfGroupsLeaveEachOtherAlone(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--group-override=a=2,0.5", "--group-override=b=3")
 	require.Equal(t, "jobs group a is paused; existing claims can still be settled\n", b.ok("groups", "pause", "jobs", "a"))
@@ -43,7 +43,7 @@ func TestPausesAndLimitsOfGroupsLeaveEachOtherAlone(t *testing.T) {
 	require.Equal(t, map[string]any{"a": map[string]any{"maxInFlight": 7.0, "maxClaimsPerSecond": 0.0, "paused": false}}, q["groupOverrides"])
 }
 
-func TestResumingAGroupThatIsNotPausedChangesNothing(t *testing.T) {
+func TestGroups_ResumingAGroupThatIsNotPausedChangesNothing(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs")
 	before := b.object("queues", "get", "jobs")

@@ -11,7 +11,7 @@ import (
 
 // The REASON column shows a message's DeadReason and ReasonCode, but omits the code if both say the
 // same thing. Redriving a message clears its DeadReason, so the column then shows only the code.
-func TestMessageRowReason(t *testing.T) {
+func TestMessageRow_Reason(t *testing.T) {
 	t.Parallel()
 	for want, m := range map[string]*queueboxv1.Message{
 		"":                       {},

@@ -81,7 +81,7 @@ func TestListFilters(t *testing.T) {
 	require.NotContains(t, text, "\x1b", "control characters must be escaped")
 }
 
-func TestListFollowsEmptyPages(t *testing.T) {
+func TestMessages_ListFollowsEmptyPages(t *testing.T) {
 	b := serveFake(t, &fake{pages: map[string]*queueboxv1.ListMessagesResponse{
 		"":  {NextPageToken: "a"},
 		"a": {NextPageToken: "b", Messages: []*queueboxv1.Message{{MessageId: "first"}}},
@@ -94,7 +94,7 @@ func TestListFollowsEmptyPages(t *testing.T) {
 	require.Equal(t, "searching; found 0 so far\nsearching; found 1 so far\n", got.stderr)
 }
 
-func TestErrorGroupsAreAddedUpOverCalls(t *testing.T) {
+func TestMessages_ErrorGroupsAreAddedUpOverCalls(t *testing.T) {
 	group := func(id string, n int64, minute int) *queueboxv1.ErrorGroup {
 		at := timestamppb.New(time.Date(2026, 11, 30, 6, minute, 0, 5e8, time.UTC))
 		return &queueboxv1.ErrorGroup{ErrorGroup: id, MessageCount: n, Task: "mail", Pattern: "no " + id, LatestFinishTime: at}
@@ -120,7 +120,7 @@ func TestPayloadPreview(t *testing.T) {
 	}
 }
 
-func TestListIsTheDefaultSubcommand(t *testing.T) {
+func TestMessages_ListIsTheDefaultSubcommand(t *testing.T) {
 	for line, want := range map[string]string{
 		"groups q --limit=1": "groups list <queue>", "groups list q": "groups list <queue>",
 		"workers": "workers list", "workers q": "workers list <queue>",
@@ -131,7 +131,7 @@ func TestListIsTheDefaultSubcommand(t *testing.T) {
 	}
 }
 
-func TestGetShowsAllFields(t *testing.T) {
+func TestMessages_GetShowsAllFields(t *testing.T) {
 	b := serve(t)
 	expire := time.Now().Add(2 * time.Hour).UTC().Format(time.RFC3339)
 	id := strings.TrimSpace(b.ok("enqueue", "jobs", "--payload", "line one\n\x1b]0;two", "--attribute", "traceparent=00-a;b", "--priority=5", "--expire", expire,
@@ -160,7 +160,7 @@ func TestGetShowsAllFields(t *testing.T) {
 	}
 }
 
-func TestGetBinaryPayload(t *testing.T) {
+func TestMessages_GetBinaryPayload(t *testing.T) {
 	b := serve(t)
 	id := b.enqueue("\xff\x00\x01")
 	require.Contains(t, b.ok("messages", "get", "jobs", id, "--payload"), "(3 bytes of binary data; use -o json for base64)")
@@ -203,7 +203,7 @@ func TestRevoke(t *testing.T) {
 	require.InDelta(t, 1, again["attempt"], 0, "the attempt counts without --refund")
 }
 
-func TestEnqueuePayloadSources(t *testing.T) {
+func TestMessages_EnqueuePayloadSources(t *testing.T) {
 	b := serve(t)
 	body := func(id string) string {
 		m, err := b.admin.GetMessage(t.Context(), &queueboxv1.GetMessageRequest{Queue: "jobs", MessageId: strings.TrimSpace(id), IncludePayload: true})
@@ -226,7 +226,7 @@ func TestEnqueuePayloadSources(t *testing.T) {
 	requireUsage(t, b.run("enqueue", "jobs", "--payload=x", "--payload-file=y").err, "can't be used together")
 }
 
-func TestEnqueueKeyAndScheduleFlags(t *testing.T) {
+func TestMessages_EnqueueKeyAndScheduleFlags(t *testing.T) {
 	b := serve(t)
 	first := b.object("enqueue", "jobs", "--payload=x", "--idempotency-key=order-1", "--delay=1h")
 	require.Equal(t, false, first["duplicate"])
@@ -240,7 +240,7 @@ func TestEnqueueKeyAndScheduleFlags(t *testing.T) {
 	requireUsage(t, b.run("enqueue", "jobs", "--payload=x", "--at=tomorrow").err, "want a time such as")
 }
 
-func TestEnqueueOversizedPayload(t *testing.T) {
+func TestMessages_EnqueueOversizedPayload(t *testing.T) {
 	b := serve(t)
 	requireFailure(t, b.run("enqueue", "jobs", "--payload", strings.Repeat("x", 1<<20+1)).err, "PAYLOAD_TOO_LARGE")
 	b.env.Stdin = &endless{}
@@ -281,7 +281,7 @@ func TestFormatting(t *testing.T) {
 	require.Equal(t, "abc…", truncate("abcdef", 4))
 }
 
-func TestJSONOutputIsDeterministic(t *testing.T) {
+func TestMessages_JSONOutputIsDeterministic(t *testing.T) {
 	m := &queueboxv1.Message{MessageId: "m", Queue: "q", Attributes: map[string]string{"b": "2", "a": "1"}}
 	first, err := jsonLine(m)
 	require.NoError(t, err)
@@ -294,7 +294,8 @@ func TestJSONOutputIsDeterministic(t *testing.T) {
 	require.Contains(t, string(first), fmt.Sprintf("%q:{%q:%q,%q:%q}", "attributes", "a", "1", "b", "2"))
 }
 
-func TestM1M2FindByKeyOrAttribute(t *testing.T) {
+// Rules: M1, M2
+func TestMessages_FindByKeyOrAttribute(t *testing.T) {
 	b := serve(t)
 	id := b.object("enqueue", "jobs", "--payload=x", "--idempotency-key=order-17", "--attribute=customer=a;b", "--delay=1d")["messageId"].(string)
 	b.fill(500) // makes the first page of the search empty

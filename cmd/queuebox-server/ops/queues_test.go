@@ -15,7 +15,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestQueueCreatePauseResume(t *testing.T) {
+func TestQueue_CreatePauseResume(t *testing.T) {
 	b := serve(t)
 	created := b.object("queues", "create", "jobs", "--lease=45s", "--max-attempts=3", "--retry-min=2s")
 	require.Equal(t, "jobs", created["queue"])
@@ -35,7 +35,7 @@ func TestQueueCreatePauseResume(t *testing.T) {
 	require.Equal(t, false, b.object("queues", "resume", "jobs")["paused"])
 }
 
-func TestUnlimitedMustBeRequested(t *testing.T) {
+func TestQueues_UnlimitedMustBeRequested(t *testing.T) {
 	b := serve(t)
 	require.Regexp(t, `(?s)max attempts +20\n.*jitter 0.2\n`, b.ok("queues", "create", "default", "--retry-min=2s"))
 	for _, value := range []string{"unlimited", "0"} {
@@ -45,7 +45,7 @@ func TestUnlimitedMustBeRequested(t *testing.T) {
 	require.Regexp(t, `max attempts +unlimited`, b.ok("queues", "update", "default", "--max-attempts=unlimited"))
 }
 
-func TestUpdateKeepsOmittedSettings(t *testing.T) {
+func TestQueues_UpdateKeepsOmittedSettings(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--retry-min=2s", "--retry-max=20m", "--retry-jitter=0.5", "--max-attempts=7")
 	changed := b.object("queues", "update", "jobs", "--retry-max=30m", "--dead-retention=3d")
@@ -59,7 +59,7 @@ func TestUpdateKeepsOmittedSettings(t *testing.T) {
 	require.InDelta(t, 0, b.object("queues", "update", "jobs", "--max-attempts=0")["maxAttempts"], 0, "an explicit zero must be applied")
 }
 
-func TestQueueLimitsAndOrdering(t *testing.T) {
+func TestQueue_LimitsAndOrdering(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--ordering=block-on-dead", "--max-in-flight=1000", "--max-claims-per-second=2.5")
 	text := b.ok("queues", "get", "jobs")
@@ -80,7 +80,7 @@ func saveOutput(t *testing.T, output string) string {
 	return "--file=" + path
 }
 
-func TestQueueIsCopiedThroughAFile(t *testing.T) {
+func TestQueue_IsCopiedThroughAFile(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--max-attempts=unlimited", "--retry-jitter=0", "--group-override=a=7")
 	want := b.object("queues", "get", "jobs")
@@ -104,7 +104,7 @@ func TestQueueIsCopiedThroughAFile(t *testing.T) {
 	requireUsage(t, b.run("queues", "update", "jobs", "--reset=attempts").err, "--reset")
 }
 
-func TestScheduleIsCopiedThroughAFile(t *testing.T) {
+func TestQueues_ScheduleIsCopiedThroughAFile(t *testing.T) {
 	b := serve(t)
 	b.ok("schedules", "put", "jobs", "s", "--cron=@yearly", "--payload=hi", "--overlap=skip", "--attribute=a=b")
 	want := b.object("schedules", "get", "jobs", "s", "--payload")
@@ -117,7 +117,7 @@ func TestScheduleIsCopiedThroughAFile(t *testing.T) {
 	require.Empty(t, b.object("schedules", "get", "jobs", "copy", "--payload")["payload"])
 }
 
-func TestUpdateChecksEtag(t *testing.T) {
+func TestQueues_UpdateChecksEtag(t *testing.T) {
 	b := serve(t)
 	etag := b.object("queues", "create", "jobs")["etag"].(string)
 	b.ok("queues", "update", "jobs", "--max-attempts=4", "--etag", etag)
@@ -130,7 +130,7 @@ func TestUpdateChecksEtag(t *testing.T) {
 }
 
 // Concurrent updates to different retry policy fields must both take effect.
-func TestConcurrentRetryPolicyUpdates(t *testing.T) {
+func TestQueues_ConcurrentRetryPolicyUpdates(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs")
 	done := make(chan error, 2)
@@ -145,7 +145,7 @@ func TestConcurrentRetryPolicyUpdates(t *testing.T) {
 }
 
 // Every Queue setting must have a flag that sets only that field.
-func TestEverySettingHasAFlag(t *testing.T) {
+func TestQueues_EverySettingHasAFlag(t *testing.T) {
 	fields := map[string]bool{}
 	for _, s := range settingFlags() {
 		fields[s.field] = true
@@ -241,7 +241,7 @@ func TestWatch(t *testing.T) {
 	requireUsage(t, b.run("watch", "--every=0").err, "--every")
 }
 
-func TestWatchSurvivesServerRestart(t *testing.T) {
+func TestQueues_WatchSurvivesServerRestart(t *testing.T) {
 	polls := 0
 	b := serveFake(t, &fake{stats: func() (*queueboxv1.GetQueueStatsResponse, error) {
 		if polls++; polls == 2 || polls == 3 {
@@ -280,7 +280,7 @@ func TestDeleteQueue(t *testing.T) {
 	require.Empty(t, b.objects("queues", "list"))
 }
 
-func TestQueueStatsMarkEstimates(t *testing.T) {
+func TestQueue_StatsMarkEstimates(t *testing.T) {
 	row := statsRow("jobs", &queueboxv1.GetQueueStatsResponse{
 		BlockedCount:      10_000_000,
 		LeasedCount:       2,

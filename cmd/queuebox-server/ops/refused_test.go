@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/server"
 )
 
-func TestE15OperatorRecoversRefusedMessages(t *testing.T) {
+// Rules: E15
+func TestRefused_OperatorRecoversRefusedMessages(t *testing.T) {
 	b := serve(t, func(c *server.Config) { c.CreateQueues = false })
 	db, err := sql.Open("sqlite", "file:"+b.path+"?_pragma=busy_timeout(60000)")
 	require.NoError(t, err)

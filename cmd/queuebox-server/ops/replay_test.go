@@ -8,7 +8,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestOB12Replay(t *testing.T) {
+// Rules: OB12
+func TestReplay(t *testing.T) {
 	b := serve(t)
 	completeNext := func() string {
 		m := b.claim()

@@ -6,7 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestM4Reschedule(t *testing.T) {
+// Rules: M4
+func TestReschedule(t *testing.T) {
 	b := serve(t)
 	b.fill(1000)
 	id := b.enqueue("in the second batch")

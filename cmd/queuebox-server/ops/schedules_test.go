@@ -10,7 +10,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestScheduleErrorsNameFlags(t *testing.T) {
+func TestSchedule_ErrorsNameFlags(t *testing.T) {
 	b := serve(t)
 	long := strings.Repeat("g", 256)
 	for args, flag := range map[string]string{
@@ -27,7 +27,8 @@ func TestScheduleErrorsNameFlags(t *testing.T) {
 	}
 }
 
-func TestSC11ScheduleShowsItsOwnerAndSuspension(t *testing.T) {
+// Rules: SC11
+func TestSchedule_ShowsItsOwnerAndSuspension(t *testing.T) {
 	fields := scheduleFields(&queueboxv1.Schedule{Owner: "ann", Suspended: true, LastError: "no role"}, "", time.Now())
 	require.Subset(t, fields, [][2]string{{"owner", "ann"}, {"next run", "suspended"}, {"last error", "no role"}})
 
@@ -36,7 +37,7 @@ func TestSC11ScheduleShowsItsOwnerAndSuspension(t *testing.T) {
 	require.Regexp(t, `OWNER\n.* -\n`, b.ok("schedules", "list"))
 }
 
-func TestScheduleTableShowsThePayloadOnRequest(t *testing.T) {
+func TestSchedule_TableShowsThePayloadOnRequest(t *testing.T) {
 	b := serve(t)
 	b.ok("schedules", "put", "jobs", "s", "--cron=@yearly", "--payload=sales")
 	require.Regexp(t, `payload +\(not shown; use 'schedules get --payload'\)`, b.ok("schedules", "get", "jobs", "s"))

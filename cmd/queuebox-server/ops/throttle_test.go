@@ -11,7 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-func TestA10ThrottledCallIsRetriedWithinTheTimeout(t *testing.T) {
+// Rules: A10
+func TestThrottle_ThrottledCallIsRetriedWithinTheTimeout(t *testing.T) {
 	redrive := func(delay time.Duration) error {
 		st, err := status.New(codes.ResourceExhausted, "limit").WithDetails(
 			&errdetails.ErrorInfo{Reason: "PRINCIPAL_LIMIT"}, &errdetails.RetryInfo{RetryDelay: durationpb.New(delay)})

@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/server/authn"
 )
 
-func TestA20WhoamiCommand(t *testing.T) {
+// Rules: A20
+func TestWhoami_Command(t *testing.T) {
 	require.Regexp(t, `^principal +none; .*\ngrants +admin:\*\nlimits +none\n$`, serve(t).ok("whoami"))
 
 	authFile, tokenFile := filepath.Join(t.TempDir(), "auth.yaml"), filepath.Join(t.TempDir(), "token")
@@ -29,7 +30,7 @@ func TestA20WhoamiCommand(t *testing.T) {
 	require.Equal(t, "ann", b.objects("whoami", "--token-file", tokenFile)[0]["principal"])
 }
 
-func TestSearchSaysWhenItLeavesOutPayloads(t *testing.T) {
+func TestWhoami_SearchSaysWhenItLeavesOutPayloads(t *testing.T) {
 	authFile := filepath.Join(t.TempDir(), "auth.yaml")
 	grants := []auth.Grant{{Role: auth.Admin, Pattern: "mine"}, {Role: auth.Operator, Pattern: "*"}, {Role: auth.Producer, Pattern: "*"}}
 	token, err := authn.CreateToken(authFile, "ann", grants, time.Time{})

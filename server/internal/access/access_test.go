@@ -43,7 +43,8 @@ func requireEnds(t *testing.T, done <-chan error, want api.Reason) *api.Error {
 	}
 }
 
-func TestA5AccessControlFailsClosed(t *testing.T) {
+// Rules: A5
+func TestAccess_ControlFailsClosed(t *testing.T) {
 	h, ctx := replicatest.NewBehind(t, replica.Transport{RequirePrincipal: true}), t.Context()
 	admin := access.Caller{Principal: auth.Unrestricted("app")}
 	_, err := h.EnqueueOne(ctx, admin, storage.NewMessage{Queue: "q"})
@@ -66,14 +67,16 @@ func TestA5AccessControlFailsClosed(t *testing.T) {
 	}
 }
 
-func TestA5OneDeniedMessageRejectsTheEnqueue(t *testing.T) {
+// Rules: A5
+func TestAccess_OneDeniedMessageRejectsTheEnqueue(t *testing.T) {
 	h := replicatest.New(t)
 	_, err := h.Enqueue(t.Context(), h.Principal("p", "producer:q"), []storage.NewMessage{{Queue: "q"}, {Queue: "other"}})
 	require.Equal(t, "requests[1].queue", replicatest.RequireReason(t, err, api.ReasonPermissionDenied).Field)
 	require.Zero(t, h.Store.Calls(faults.GetQueue)+h.Store.Calls(faults.CreateQueue)+h.Store.Calls(faults.Enqueue))
 }
 
-func TestA5EachItemIsAuthorized(t *testing.T) {
+// Rules: A5
+func TestAccess_EachItemIsAuthorized(t *testing.T) {
 	h, ctx := replicatest.New(t, replicatest.LongWaits), t.Context()
 	c := h.Principal("w", "worker:q", "producer:next")
 	_, err := h.EnqueueOne(ctx, access.Caller{}, storage.NewMessage{Queue: "other"})
@@ -116,7 +119,8 @@ func TestA5EachItemIsAuthorized(t *testing.T) {
 	_ = replicatest.RequireReason(t, err, api.ReasonQueueNotFound)
 }
 
-func TestA5ObserverCannotReadPayloadsOrResults(t *testing.T) {
+// Rules: A5
+func TestAccess_ObserverCannotReadPayloadsOrResults(t *testing.T) {
 	h, ctx := replicatest.New(t, replicatest.LongWaits), t.Context()
 	h.Add(1)
 	s := replicatest.Complete(h.Take())
@@ -140,7 +144,8 @@ func TestA5ObserverCannotReadPayloadsOrResults(t *testing.T) {
 	}
 }
 
-func TestA6ListQueuesHidesOtherQueues(t *testing.T) {
+// Rules: A6
+func TestAccess_ListQueuesHidesOtherQueues(t *testing.T) {
 	h, ctx := replicatest.New(t), t.Context()
 	for _, name := range []string{"a", "b", "c", "d.mine", "e", "f", "g.mine", "h"} {
 		_, err := h.CreateQueue(ctx, access.Caller{}, api.QueueSpec{Name: name})
@@ -156,7 +161,8 @@ func TestA6ListQueuesHidesOtherQueues(t *testing.T) {
 	}
 }
 
-func TestA7OnlyTheSamePrincipalReplaysAClaim(t *testing.T) {
+// Rules: A7
+func TestAccess_OnlyTheSamePrincipalReplaysAClaim(t *testing.T) {
 	h := replicatest.New(t, replicatest.LongWaits)
 	h.Add(1)
 	claim := func(name string) broker.ClaimResult {
@@ -174,7 +180,8 @@ func TestA7OnlyTheSamePrincipalReplaysAClaim(t *testing.T) {
 	require.Equal(t, "1b62c488be93078de5b2b669dcf6d573", hex.EncodeToString(id[:]), "a change would break replays during an upgrade")
 }
 
-func TestA8RevocationEndsCallsAndKeepsLeases(t *testing.T) {
+// Rules: A8
+func TestAccess_RevocationEndsCallsAndKeepsLeases(t *testing.T) {
 	h := replicatest.New(t, replicatest.LongWaits)
 	c := h.Principal("w", "worker:q")
 	revoked, revoke := context.WithCancel(t.Context())
@@ -198,7 +205,9 @@ func TestA8RevocationEndsCallsAndKeepsLeases(t *testing.T) {
 }
 
 // On a slow machine the credential expires before the calls start. The outcome is the same.
-func TestA8ExpiryEndsCalls(t *testing.T) {
+//
+// Rules: A8
+func TestAccess_ExpiryEndsCalls(t *testing.T) {
 	h := replicatest.New(t, replicatest.LongWaits)
 	c := h.Principal("w", "worker:q")
 	c.Principal.Expires = time.Now().Add(100 * time.Millisecond)
@@ -209,7 +218,8 @@ func TestA8ExpiryEndsCalls(t *testing.T) {
 	_ = replicatest.RequireReason(t, err, api.ReasonUnauthenticated)
 }
 
-func TestA8MessageClaimedDuringRevocationIsRefunded(t *testing.T) {
+// Rules: A8
+func TestAccess_MessageClaimedDuringRevocationIsRefunded(t *testing.T) {
 	h := replicatest.New(t, replicatest.LongWaits)
 	h.Add(1)
 	c := h.Principal("w", "worker:q")
@@ -221,7 +231,8 @@ func TestA8MessageClaimedDuringRevocationIsRefunded(t *testing.T) {
 	require.EqualValues(t, 1, h.Take().Message.Attempt)
 }
 
-func TestA8RevocationStopsPurge(t *testing.T) {
+// Rules: A8
+func TestAccess_RevocationStopsPurge(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(api.MaxBatchItems) // more than one transaction purges
 	c := h.Principal("a", "admin:q")
@@ -234,7 +245,8 @@ func TestA8RevocationStopsPurge(t *testing.T) {
 	require.Equal(t, 1, h.Store.Calls(faults.Purge))
 }
 
-func TestA5OperatorRetriesRefusedMessagesButCannotDiscardThem(t *testing.T) {
+// Rules: A5
+func TestAccess_OperatorRetriesRefusedMessagesButCannotDiscardThem(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Refuse("q", 2)
 		c := h.Principal("p", "operator:q", "admin:other")
@@ -247,7 +259,9 @@ func TestA5OperatorRetriesRefusedMessagesButCannotDiscardThem(t *testing.T) {
 }
 
 // The test covers every field of auth.Limits, so that WhoAmI cannot omit a new one.
-func TestA20WhoAmIReportsTheLimitsInEffect(t *testing.T) {
+//
+// Rules: A20
+func TestAccess_WhoAmIReportsTheLimitsInEffect(t *testing.T) {
 	all := func(n int) (l auth.Limits) {
 		for _, field := range reflect.ValueOf(&l).Elem().Fields() {
 			field.Set(reflect.ValueOf(n).Convert(field.Type()))

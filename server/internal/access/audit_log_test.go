@@ -19,7 +19,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestA9FloodIsSummarized(t *testing.T) {
+// Rules: A9
+func TestAuditLog_FloodIsSummarized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		ac := loggingTo(&log)
@@ -50,7 +51,8 @@ func TestA9FloodIsSummarized(t *testing.T) {
 	})
 }
 
-func TestA9OnePrincipalsFloodDoesNotHideAnother(t *testing.T) {
+// Rules: A9
+func TestAuditLog_OnePrincipalsFloodDoesNotHideAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		ac := loggingTo(&log)

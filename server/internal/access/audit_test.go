@@ -20,7 +20,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestA9AuditRecords(t *testing.T) {
+// Rules: A9
+func TestAudit_Records(t *testing.T) {
 	var log strings.Builder
 	transport := replica.Transport{Origin: func(context.Context) (string, string) { return "host:1", "r" }}
 	h, ctx := replicatest.NewBehind(t, transport, func(c *options.Options) {
@@ -60,7 +61,8 @@ func TestA9AuditRecords(t *testing.T) {
 	require.Empty(t, log.String())
 }
 
-func TestA9AuditFollowsTheDataReturned(t *testing.T) {
+// Rules: A9
+func TestAudit_FollowsTheDataReturned(t *testing.T) {
 	var log strings.Builder
 	h, ctx := replicatest.New(t, replicatest.LongWaits, func(c *options.Options) { c.AuditLogger = slog.New(slog.NewTextHandler(&log, nil)) }), t.Context()
 	h.Add(2)

@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/server/auth"
 )
 
-func TestA10WaitFollowsTheCurrentRate(t *testing.T) {
+// Rules: A10
+func TestBuckets_WaitFollowsTheCurrentRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &principalLimits{now: time.Now, byName: map[string]*usage{}}
 		elapsed := func(rate float64, n int) float64 {
@@ -26,7 +27,8 @@ func TestA10WaitFollowsTheCurrentRate(t *testing.T) {
 	})
 }
 
-func TestA10IdlePrincipalsAreForgotten(t *testing.T) {
+// Rules: A10
+func TestBuckets_IdlePrincipalsAreForgotten(t *testing.T) {
 	now := time.Now()
 	l := &principalLimits{defaults: auth.Limits{Rate: 1, Streams: 1}, now: func() time.Time { return now }, byName: map[string]*usage{}}
 	streaming, throttled := &auth.Principal{Name: "streaming"}, &auth.Principal{Name: "throttled", Limits: auth.Limits{Rate: 1e-6}}

@@ -13,7 +13,7 @@ import (
 
 // Using an incomparable FairnessKey as a map key would panic while a mutex shared by all callers is
 // locked.
-func TestIncomparableFairnessKeyIsRejected(t *testing.T) {
+func TestCaller_IncomparableFairnessKeyIsRejected(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	m, ctx := h.Take(), t.Context()

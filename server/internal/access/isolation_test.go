@@ -127,7 +127,8 @@ func (h *tenants) list(ctx context.Context, c access.Caller, _ int) error {
 	return err
 }
 
-func TestA15A16ScansLeaveConnectionsForOthers(t *testing.T) {
+// Rules: A15, A16
+func TestIsolation_ScansLeaveConnectionsForOthers(t *testing.T) {
 	h := newTenants(t)
 	require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), h.a, storage.NewMessage{Queue: "a"})))
 	await := h.block(faults.ListMessages, 3)
@@ -155,7 +156,7 @@ func TestA15A16ScansLeaveConnectionsForOthers(t *testing.T) {
 	h.claimed(h.a, storage.NewMessage{Queue: "a"})
 }
 
-func TestSlowSearchesDoNotHoldUpTheirPrincipalsExplanation(t *testing.T) {
+func TestIsolation_SlowSearchesDoNotHoldUpTheirPrincipalsExplanation(t *testing.T) {
 	h := newTenants(t)
 	h.claimed(h.a, storage.NewMessage{Queue: "a"})
 	h.claimed(h.a, storage.NewMessage{Queue: "a2"})
@@ -165,7 +166,8 @@ func TestSlowSearchesDoNotHoldUpTheirPrincipalsExplanation(t *testing.T) {
 	require.NoError(t, replicatest.ErrorOf(h.ExplainQueue(t.Context(), h.a, "a2")))
 }
 
-func TestA15BlockedLookupIsNotSharedWithAnotherPrincipal(t *testing.T) {
+// Rules: A15
+func TestIsolation_BlockedLookupIsNotSharedWithAnotherPrincipal(t *testing.T) {
 	h := newTenants(t)
 	await := h.block(faults.GetQueue, 1)
 	h.flood(1, func(ctx context.Context, c access.Caller, _ int) error {
@@ -194,7 +196,8 @@ func TestA15BlockedLookupIsNotSharedWithAnotherPrincipal(t *testing.T) {
 	h.requireOtherWorks()
 }
 
-func TestA15FollowUpsLeaveTheirLaneToOthers(t *testing.T) {
+// Rules: A15
+func TestIsolation_FollowUpsLeaveTheirLaneToOthers(t *testing.T) {
 	h := newTenants(t)
 	var claims []api.ClaimRef
 	for range 10 {
@@ -209,7 +212,8 @@ func TestA15FollowUpsLeaveTheirLaneToOthers(t *testing.T) {
 	h.requireOtherWorks(storage.NewMessage{Queue: "b"})
 }
 
-func TestA15LockWaitsLeaveTheirLaneToOthers(t *testing.T) {
+// Rules: A15
+func TestIsolation_LockWaitsLeaveTheirLaneToOthers(t *testing.T) {
 	h := newTenants(t)
 	h.claimed(h.a, storage.NewMessage{Queue: "a"})
 	// Each enqueue finds a lock in its batch. The retries of "a" then block.
@@ -237,7 +241,8 @@ func TestA15LockWaitsLeaveTheirLaneToOthers(t *testing.T) {
 
 func (h *tenants) queued(lane string) int { return int(h.Scrape()["batch_waiting "+lane]) }
 
-func TestA15FullBatchQueueRefusesOnlyItsPrincipal(t *testing.T) {
+// Rules: A15
+func TestIsolation_FullBatchQueueRefusesOnlyItsPrincipal(t *testing.T) {
 	h := newTenants(t)
 	h.claimed(h.a, storage.NewMessage{Queue: "a"})
 	enqueue := func(ctx context.Context, c access.Caller, _ int) error {
@@ -252,7 +257,8 @@ func TestA15FullBatchQueueRefusesOnlyItsPrincipal(t *testing.T) {
 	h.Eventually("the lane accepts the other principal", func() bool { return h.queued("enqueue_ordered") == 10*api.MaxBatchItems+1 })
 }
 
-func TestA15WaitersAndStreamsLeaveRoomForOthers(t *testing.T) {
+// Rules: A15
+func TestIsolation_WaitersAndStreamsLeaveRoomForOthers(t *testing.T) {
 	h := newTenants(t, func(c *options.Options) { c.MaxWaiters, c.PrincipalLimits.Streams = 8, 2 })
 	h.claimed(h.a, storage.NewMessage{Queue: "a"})
 	errs := h.flood(8, func(ctx context.Context, c access.Caller, _ int) error {
@@ -267,7 +273,8 @@ func TestA15WaitersAndStreamsLeaveRoomForOthers(t *testing.T) {
 	h.OpenPipe(h.b).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
 }
 
-func TestA15ConfiguredLimitOverridesTheShareOfWaiters(t *testing.T) {
+// Rules: A15
+func TestIsolation_ConfiguredLimitOverridesTheShareOfWaiters(t *testing.T) {
 	for name, test := range map[string]struct {
 		own, defaults auth.Limits
 		want          int
@@ -289,7 +296,8 @@ func TestA15ConfiguredLimitOverridesTheShareOfWaiters(t *testing.T) {
 	}
 }
 
-func TestA15StreamMemoryLeavesRoomForOthers(t *testing.T) {
+// Rules: A15
+func TestIsolation_StreamMemoryLeavesRoomForOthers(t *testing.T) {
 	h := newTenants(t, func(c *options.Options) { c.MaxStreamBytes = 8 << 20 })
 	large := func(queue string) *broker.HeartbeatRequest {
 		return &broker.HeartbeatRequest{Sequence: 1, Queue: queue, Renewals: make([]broker.Renewal, api.MaxBatchItems)} // counts as 1 MB
@@ -308,7 +316,9 @@ func TestA15StreamMemoryLeavesRoomForOthers(t *testing.T) {
 }
 
 // The calls of "a" wait for real locks, so each of them occupies one of the pool's connections.
-func TestA15SmallPostgresPool(t *testing.T) {
+//
+// Rules: A15
+func TestIsolation_SmallPostgresPool(t *testing.T) {
 	url, ctx := testdb.Postgres(t), t.Context()
 	store, err := postgres.Open(ctx, postgres.Config{URL: url, Migrate: true, MaxConns: 5})
 	require.NoError(t, err)
@@ -347,7 +357,9 @@ func TestA15SmallPostgresPool(t *testing.T) {
 }
 
 // A principal could otherwise fill its share of connections to keep a new queue from being counted.
-func TestA17RecordingACreatorNeedsNoneOfItsShare(t *testing.T) {
+//
+// Rules: A17
+func TestIsolation_RecordingACreatorNeedsNoneOfItsShare(t *testing.T) {
 	charged := make(chan string, 1)
 	h := replicatest.New(t, func(c *options.Options) {
 		c.MaxQueues = 10

@@ -15,7 +15,8 @@ import (
 	"github.com/queuebox/queuebox/server/options"
 )
 
-func TestA10ThrottledWorkerKeepsItsLeases(t *testing.T) {
+// Rules: A10
+func TestLimits_ThrottledWorkerKeepsItsLeases(t *testing.T) {
 	h, ctx := limited(t, auth.Limits{Rate: 0.25}), t.Context()
 	h.Add(2)
 	c := h.Principal("w", "worker:q")
@@ -44,7 +45,8 @@ func TestA10ThrottledWorkerKeepsItsLeases(t *testing.T) {
 	}
 }
 
-func TestA10StreamRequestsHaveTheirOwnBudget(t *testing.T) {
+// Rules: A10
+func TestLimits_StreamRequestsHaveTheirOwnBudget(t *testing.T) {
 	h := limited(t, auth.Limits{Rate: 1e-6})
 	h.Add(1)
 	c := h.Principal("w", "worker:q")
@@ -52,7 +54,8 @@ func TestA10StreamRequestsHaveTheirOwnBudget(t *testing.T) {
 	require.Equal(t, access.MinLeaseRate-2, h.Access.Tokens(c.Principal, access.StreamRequestBudget))
 }
 
-func TestA10WaitersAndStreams(t *testing.T) {
+// Rules: A10
+func TestLimits_WaitersAndStreams(t *testing.T) {
 	h := limited(t, auth.Limits{Waiters: 1, Streams: 1})
 	c, larger := h.Principal("w", "worker:q"), h.Principal("larger", "worker:q")
 	larger.Principal.Limits = auth.Limits{Waiters: 2, Streams: 2}

@@ -10,7 +10,8 @@ import (
 	_ "github.com/queuebox/queuebox/gen/queuebox/v1" // registers the services
 )
 
-func TestA15EveryRPCHasAResourceClass(t *testing.T) {
+// Rules: A15
+func TestRules_EveryRPCHasAResourceClass(t *testing.T) {
 	classified := map[string]bool{}
 	for a, rule := range rules[1:] {
 		require.NotZero(t, rule.class, "action %d (%s) has no resource class", a+1, rule.name)

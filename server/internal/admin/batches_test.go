@@ -25,7 +25,8 @@ func addMembers(h *replicatest.Replica, queue string, n int) {
 	require.NoError(h.T, err)
 }
 
-func TestF7CancelBatchSkipsTheQueuesOfOthers(t *testing.T) {
+// Rules: F7
+func TestBatches_CancelBatchSkipsTheQueuesOfOthers(t *testing.T) {
 	h := replicatest.New(t)
 	for _, queue := range []string{"q", "theirs", "deleted"} {
 		addMembers(h, queue, 1)
@@ -40,7 +41,8 @@ func TestF7CancelBatchSkipsTheQueuesOfOthers(t *testing.T) {
 	require.Len(t, h.Poll("theirs", "w", 1), 1)
 }
 
-func TestF7DB4RedriveSkipsObsoleteDeadLetters(t *testing.T) {
+// Rules: F7, DB4
+func TestBatches_RedriveSkipsObsoleteDeadLetters(t *testing.T) {
 	h := replicatest.New(t)
 	send := func(m storage.NewMessage) {
 		require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), access.Caller{}, m)))
@@ -72,7 +74,8 @@ func TestF7DB4RedriveSkipsObsoleteDeadLetters(t *testing.T) {
 	require.EqualValues(t, 2, res.Report.Skipped[0].Count)
 }
 
-func TestF7CancelBatchContinuesFromItsToken(t *testing.T) {
+// Rules: F7
+func TestBatches_CancelBatchContinuesFromItsToken(t *testing.T) {
 	h := replicatest.New(t)
 	addMembers(h, "q", storage.MaxChange+1)
 	addMembers(h, "other", 1)
@@ -93,7 +96,9 @@ func TestF7CancelBatchContinuesFromItsToken(t *testing.T) {
 }
 
 // A filter that looked up the home queue would also reveal, in its token, whether that exists (A6).
-func TestM2FilterSelectsMembersOfADeletedHome(t *testing.T) {
+//
+// Rules: M2
+func TestBatches_FilterSelectsMembersOfADeletedHome(t *testing.T) {
 	h := replicatest.New(t)
 	addMembers(h, "rows", 1)
 	_, err := h.DeleteQueue(t.Context(), access.Caller{}, "q", "", true)
@@ -104,7 +109,8 @@ func TestM2FilterSelectsMembersOfADeletedHome(t *testing.T) {
 	require.EqualValues(t, 1, res.Count)
 }
 
-func TestF7CancelBatchSparesMembersOfAnEarlierHome(t *testing.T) {
+// Rules: F7
+func TestBatches_CancelBatchSparesMembersOfAnEarlierHome(t *testing.T) {
 	h := replicatest.New(t)
 	addMembers(h, "rows", 1)
 	_, err := h.DeleteQueue(t.Context(), access.Caller{}, "q", "", true)
@@ -122,7 +128,8 @@ func TestF7CancelBatchSparesMembersOfAnEarlierHome(t *testing.T) {
 	require.Len(t, h.Poll("rows", "w", 2), 1)
 }
 
-func TestF4RedriveTakesCallbacksLast(t *testing.T) {
+// Rules: F4
+func TestBatches_RedriveTakesCallbacksLast(t *testing.T) {
 	h := replicatest.New(t)
 	// Each level fills a page, ahead of the level for which it waits.
 	level := func(awaited, joined string) []storage.NewMessage {
@@ -165,7 +172,8 @@ func (s lockingStore) Redrive(ctx context.Context, p storage.RedriveParams) (sto
 	return s.Store.Redrive(ctx, p)
 }
 
-func TestF4RedriveReportsALockedMessageOnce(t *testing.T) {
+// Rules: F4
+func TestBatches_RedriveReportsALockedMessageOnce(t *testing.T) {
 	levels := []storage.NewMessage{
 		{Queue: "q", AfterBatch: "a"},
 		{Queue: "q", AfterBatch: "b", Batch: storage.BatchRef{Key: "a"}},

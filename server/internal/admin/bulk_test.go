@@ -49,7 +49,8 @@ func slow(h *replicatest.Replica, method faults.Method) {
 	h.Store.Inject(method, faults.Fault{DelayAfter: 3 * time.Second})
 }
 
-func TestM2RunIgnoresMessagesThatEnterTheStatusAfterItsPreview(t *testing.T) {
+// Rules: M2
+func TestBulk_RunIgnoresMessagesThatEnterTheStatusAfterItsPreview(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		ctx, anyone := t.Context(), access.Caller{}
 		sent, err := h.Enqueue(ctx, anyone, []storage.NewMessage{{Queue: "q", Delay: time.Second}, {Queue: "q"}, {Queue: "q"}})
@@ -81,7 +82,8 @@ func TestM2RunIgnoresMessagesThatEnterTheStatusAfterItsPreview(t *testing.T) {
 	})
 }
 
-func TestM2RunTreatsEachMessageOnce(t *testing.T) {
+// Rules: M2
+func TestBulk_RunTreatsEachMessageOnce(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		const n = 2*storage.MaxChange + 10
 		a.Add(n)
@@ -106,7 +108,8 @@ func TestM2RunTreatsEachMessageOnce(t *testing.T) {
 	})
 }
 
-func TestM2RunSparesTheMessagesThatItUnblocks(t *testing.T) {
+// Rules: M2
+func TestBulk_RunSparesTheMessagesThatItUnblocks(t *testing.T) {
 	for status, delay := range map[storage.Status]time.Duration{storage.StatusReady: 0, storage.StatusScheduled: time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			h := replicatest.New(t)
@@ -125,7 +128,8 @@ func TestM2RunSparesTheMessagesThatItUnblocks(t *testing.T) {
 	}
 }
 
-func TestM2PurgeCoversADeadLetterAndTheMessagesThatItBlocks(t *testing.T) {
+// Rules: M2
+func TestBulk_PurgeCoversADeadLetterAndTheMessagesThatItBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t, func(o *options.Options) { o.QueueDefaults.Ordering = storage.OrderingBlockOnDead })
 		ms := slices.Repeat([]storage.NewMessage{{Queue: "q", OrderingKey: "k"}}, 3)
@@ -139,7 +143,8 @@ func TestM2PurgeCoversADeadLetterAndTheMessagesThatItBlocks(t *testing.T) {
 	})
 }
 
-func TestM2PreviewFixesTheMessagesOfTheRun(t *testing.T) {
+// Rules: M2
+func TestBulk_PreviewFixesTheMessagesOfTheRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		h.Add(8)
@@ -167,7 +172,9 @@ func TestM2PreviewFixesTheMessagesOfTheRun(t *testing.T) {
 }
 
 // Another replica must give an exact account, whether a response or the result of a commit is lost.
-func TestM2AccountSurvivesALostResponse(t *testing.T) {
+//
+// Rules: M2
+func TestBulk_AccountSurvivesALostResponse(t *testing.T) {
 	const n = 2*storage.MaxChange + 10
 	type call = func(*replicatest.Replica, admin.BulkRequest) (admin.BulkResult, error)
 	operations := []struct {
@@ -224,7 +231,9 @@ func TestM2AccountSurvivesALostResponse(t *testing.T) {
 }
 
 // A form that is submitted twice makes two calls with one token at the same time.
-func TestM2AccountSurvivesAnOverlappingRetry(t *testing.T) {
+//
+// Rules: M2
+func TestBulk_AccountSurvivesAnOverlappingRetry(t *testing.T) {
 	for _, method := range []faults.Method{faults.ListMessages, faults.PutRecord, faults.Purge} {
 		replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 			const n = storage.MaxChange + 10
@@ -249,7 +258,8 @@ func TestM2AccountSurvivesAnOverlappingRetry(t *testing.T) {
 	}
 }
 
-func TestM2AccountNamesSkippedMessages(t *testing.T) {
+// Rules: M2
+func TestBulk_AccountNamesSkippedMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		h.Add(4)
@@ -279,7 +289,8 @@ func TestM2AccountNamesSkippedMessages(t *testing.T) {
 	})
 }
 
-func TestM4PostponingMakesNothingEarlier(t *testing.T) {
+// Rules: M4
+func TestBulk_PostponingMakesNothingEarlier(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		const month = 30 * 24 * time.Hour
 		h.Add(1)
@@ -319,7 +330,8 @@ func TestM4PostponingMakesNothingEarlier(t *testing.T) {
 	})
 }
 
-func TestM2TokenCarriesNoAuthority(t *testing.T) {
+// Rules: M2
+func TestBulk_TokenCarriesNoAuthority(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(2)
 	h.Fill("other", 1)
@@ -349,7 +361,8 @@ func TestM2TokenCarriesNoAuthority(t *testing.T) {
 	require.EqualValues(t, 2, count(h, storage.StatusReady))
 }
 
-func TestM2OnlyAnAdminLearnsAboutPayloads(t *testing.T) {
+// Rules: M2
+func TestBulk_OnlyAnAdminLearnsAboutPayloads(t *testing.T) {
 	h := replicatest.New(t)
 	require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{Queue: "q", Payload: []byte("secret")})))
 	rejectAll(h, "")
@@ -381,7 +394,8 @@ func TestM2OnlyAnAdminLearnsAboutPayloads(t *testing.T) {
 	require.Equal(t, []string{"", ""}, previews(operator))
 }
 
-func TestM2ErrorGroupsSeparateTasksAndCauses(t *testing.T) {
+// Rules: M2
+func TestBulk_ErrorGroupsSeparateTasksAndCauses(t *testing.T) {
 	h := replicatest.New(t)
 	kill := func(task, cause string, n int) {
 		for i := range n {
@@ -424,7 +438,8 @@ func (s lockingStore) Purge(ctx context.Context, p storage.PurgeParams) (storage
 	return s.Store.Purge(ctx, p)
 }
 
-func TestM2LockedMessageDoesNotSpareThoseOfOtherStates(t *testing.T) {
+// Rules: M2
+func TestBulk_LockedMessageDoesNotSpareThoseOfOtherStates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		h.Add(2)
@@ -439,7 +454,8 @@ func TestM2LockedMessageDoesNotSpareThoseOfOtherStates(t *testing.T) {
 	})
 }
 
-func TestM2RedriveKeepsItsSpreadAfterTheLimitIsRaised(t *testing.T) {
+// Rules: M2
+func TestBulk_RedriveKeepsItsSpreadAfterTheLimitIsRaised(t *testing.T) {
 	const day = 24 * time.Hour
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		h.Add(5)

@@ -44,7 +44,8 @@ func values(q storage.Queue) storage.QueueSettings {
 	return q.QueueSettings
 }
 
-func TestI8DeclarationReplacesTheEarlierOne(t *testing.T) {
+// Rules: I8
+func TestDeclare_DeclarationReplacesTheEarlierOne(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	for _, name := range []string{"missing", "q"} {
@@ -65,7 +66,8 @@ func TestI8DeclarationReplacesTheEarlierOne(t *testing.T) {
 	}
 }
 
-func TestI9OperatorBeatsADeclarationUntilTheSettingIsReset(t *testing.T) {
+// Rules: I9
+func TestDeclare_OperatorBeatsADeclarationUntilTheSettingIsReset(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	updateQueue(h, api.Settings{MaxInFlight: new(int32(0)), Ordering: new(storage.OrderingSkipDead)}) // the current values
@@ -85,7 +87,8 @@ func TestI9OperatorBeatsADeclarationUntilTheSettingIsReset(t *testing.T) {
 	})
 }
 
-func TestI9EditedResponseGivesTheOperatorOnlyWhatChanged(t *testing.T) {
+// Rules: I9
+func TestDeclare_EditedResponseGivesTheOperatorOnlyWhatChanged(t *testing.T) {
 	h := replicatest.New(t)
 	q := declareQueue(h, "q", api.Settings{MaxAttempts: new(int32(2)), MaxInFlight: new(int32(3))}).Queue
 	owners := api.OwnersOf(&q.QueueSettings)
@@ -102,7 +105,8 @@ func TestI9EditedResponseGivesTheOperatorOnlyWhatChanged(t *testing.T) {
 	require.Equal(t, owners, api.OwnersOf(&q.QueueSettings))
 }
 
-func TestI9DeclaredValueYieldsToAnOperatorsBound(t *testing.T) {
+// Rules: I9
+func TestDeclare_DeclaredValueYieldsToAnOperatorsBound(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	declareQueue(h, "q", api.Settings{DefaultLease: new(time.Hour)})
@@ -116,7 +120,8 @@ func TestI9DeclaredValueYieldsToAnOperatorsBound(t *testing.T) {
 	require.Equal(t, time.Minute, declareQueue(h, "q", api.Settings{}).Queue.DefaultLease, "the default is below the minimum")
 }
 
-func TestI8ProducerThatDoesNotDeferDeclaresOnlyAMissingQueue(t *testing.T) {
+// Rules: I8
+func TestDeclare_ProducerThatDoesNotDeferDeclaresOnlyAMissingQueue(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	declare := func(role auth.Role, name string, attempts int32) admin.Declared {
@@ -143,7 +148,8 @@ func declareAsProducer(h *replicatest.Replica, attempts int32) admin.Declared {
 	return res
 }
 
-func TestI8ProducerDeclaresTheQueueThatItsEnqueueCreated(t *testing.T) {
+// Rules: I8
+func TestDeclare_ProducerDeclaresTheQueueThatItsEnqueueCreated(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(2)
 	require.True(t, declareAsProducer(h, 10).Applied)
@@ -156,7 +162,8 @@ func TestI8ProducerDeclaresTheQueueThatItsEnqueueCreated(t *testing.T) {
 	require.EqualValues(t, 3, h.Take().Message.MaxAttempts)
 }
 
-func TestI8ProducerCannotChangeAQueueInUse(t *testing.T) {
+// Rules: I8
+func TestDeclare_ProducerCannotChangeAQueueInUse(t *testing.T) {
 	complete := func(h *replicatest.Replica) { require.NoError(h.T, h.Apply(replicatest.Complete(h.Take()))) }
 	for name, tc := range map[string]struct {
 		arrange func(*replicatest.Replica)
@@ -192,7 +199,8 @@ func TestI8ProducerCannotChangeAQueueInUse(t *testing.T) {
 	}
 }
 
-func TestI8DeferringDeclarationKeepsAWorkers(t *testing.T) {
+// Rules: I8
+func TestDeclare_DeferringDeclarationKeepsAWorkers(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	deferring := func(s api.Settings) admin.Declared {
@@ -214,7 +222,8 @@ func TestI8DeferringDeclarationKeepsAWorkers(t *testing.T) {
 	require.True(t, deferring(one).Applied, "the worker has withdrawn its settings")
 }
 
-func TestI8OneOfIdenticalConcurrentDeclarationsApplies(t *testing.T) {
+// Rules: I8
+func TestDeclare_OneOfIdenticalConcurrentDeclarationsApplies(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	for _, name := range []string{"missing", "q"} {
@@ -239,7 +248,8 @@ func TestI8OneOfIdenticalConcurrentDeclarationsApplies(t *testing.T) {
 	}
 }
 
-func TestI8DeclarationKeepsAConcurrentUpdate(t *testing.T) {
+// Rules: I8
+func TestDeclare_DeclarationKeepsAConcurrentUpdate(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	h.Store.Inject(faults.UpdateQueue, faults.Fault{Times: 1, OnCall: func() {
@@ -250,7 +260,8 @@ func TestI8DeclarationKeepsAConcurrentUpdate(t *testing.T) {
 	require.EqualValues(t, 2, q.MaxAttempts)
 }
 
-func TestI8DeclarationCreatesAQueueThatIsDeletedMeanwhile(t *testing.T) {
+// Rules: I8
+func TestDeclare_DeclarationCreatesAQueueThatIsDeletedMeanwhile(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	h.Store.Inject(faults.UpdateQueue, faults.Fault{Times: 1, OnCall: func() {
@@ -262,7 +273,8 @@ func TestI8DeclarationCreatesAQueueThatIsDeletedMeanwhile(t *testing.T) {
 	require.EqualValues(t, 3, res.Queue.MaxInFlight)
 }
 
-func TestI8DeclarationOnlyComparesIfTheServerCreatesNoQueues(t *testing.T) {
+// Rules: I8
+func TestDeclare_DeclarationOnlyComparesIfTheServerCreatesNoQueues(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.CreateQueues = false })
 	d := api.Settings{MaxInFlight: new(int32(3))}
 	_, err := h.DeclareQueue(t.Context(), access.Caller{}, "q", d)
@@ -273,7 +285,7 @@ func TestI8DeclarationOnlyComparesIfTheServerCreatesNoQueues(t *testing.T) {
 	require.Equal(t, want, declareQueue(h, "q", d))
 }
 
-func TestInvalidDeclarationNamesItsFieldAndCreatesNothing(t *testing.T) {
+func TestDeclare_InvalidDeclarationNamesItsFieldAndCreatesNothing(t *testing.T) {
 	h := replicatest.New(t)
 	for field, d := range map[string]api.Settings{
 		"max_attempts":     {MaxAttempts: new(int32(-1))},

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestG5NewLimitReachesAnEnqueueThatAppliedTheOldOne(t *testing.T) {
+// Rules: G5
+func TestGroupLimits_NewLimitReachesAnEnqueueThatAppliedTheOldOne(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		const oldLimit, newLimit = int32(1), int32(3)
 		limit := func(n int32) api.QueueSpec {

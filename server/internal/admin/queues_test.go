@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestCreateQueueAndEnqueueUseTheSameDefaults(t *testing.T) {
+func TestQueues_CreateQueueAndEnqueueUseTheSameDefaults(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) {
 		d := &c.QueueDefaults
 		d.DeadRetention, d.MaxInFlight, d.MaxClaimsPerSecond, d.MaxMessages, d.Ordering = time.Hour, 1, 2, 3, storage.OrderingBlockOnDead
@@ -38,7 +38,8 @@ func TestCreateQueueAndEnqueueUseTheSameDefaults(t *testing.T) {
 	require.Equal(t, created.QueueSettings, updated.QueueSettings)
 }
 
-func TestE11QueueNamesHaveNoSurroundingWhitespace(t *testing.T) {
+// Rules: E11
+func TestQueue_NamesHaveNoSurroundingWhitespace(t *testing.T) {
 	h, ctx := replicatest.New(t), t.Context()
 	h.Add(1)
 	held := h.Take()
@@ -54,7 +55,7 @@ func TestE11QueueNamesHaveNoSurroundingWhitespace(t *testing.T) {
 	_ = replicatest.RequireReason(t, err, api.ReasonQueueNotFound)
 }
 
-func TestRepeatedDeletionSparesANewQueueWithTheSameName(t *testing.T) {
+func TestQueues_RepeatedDeletionSparesANewQueueWithTheSameName(t *testing.T) {
 	h := replicatest.New(t)
 	etag := func() string {
 		q, err := h.GetQueue(t.Context(), access.Caller{}, "q")
@@ -71,7 +72,7 @@ func TestRepeatedDeletionSparesANewQueueWithTheSameName(t *testing.T) {
 	require.NotEqual(t, first, etag())
 }
 
-func TestDeletingAQueueForgetsOnlyItsRepairs(t *testing.T) {
+func TestQueues_DeletingAQueueForgetsOnlyItsRepairs(t *testing.T) {
 	h, ctx := replicatest.New(t), t.Context()
 	var queues []storage.Queue
 	for _, name := range []string{"deleted", "kept"} {

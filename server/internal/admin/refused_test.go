@@ -20,7 +20,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestM6ExplainReportsRowsThatAwaitIngestion(t *testing.T) {
+// Rules: M6
+func TestRefused_ExplainReportsRowsThatAwaitIngestion(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, other *replicatest.Replica) {
 		h.Fill("q", 0)
 		h.Store.Inject(faults.Ingest, faults.Fault{Err: storage.ErrLocked})
@@ -42,7 +43,8 @@ func TestM6ExplainReportsRowsThatAwaitIngestion(t *testing.T) {
 	})
 }
 
-func TestE15ExplainReportsRefusedMessages(t *testing.T) {
+// Rules: E15
+func TestRefused_ExplainReportsRefusedMessages(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("q", 0)
 		h.Refuse("q", 2)
@@ -66,7 +68,8 @@ func TestE15ExplainReportsRefusedMessages(t *testing.T) {
 	})
 }
 
-func TestE15ListRefusedReportsRowsThatAwaitIngestion(t *testing.T) {
+// Rules: E15
+func TestRefused_ListRefusedReportsRowsThatAwaitIngestion(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Refuse("refused", 1)
 		h.Commit("waiting", 1)
@@ -78,7 +81,8 @@ func TestE15ListRefusedReportsRowsThatAwaitIngestion(t *testing.T) {
 	})
 }
 
-func TestE15ListRefusedPagesThroughPermittedQueues(t *testing.T) {
+// Rules: E15
+func TestRefused_ListRefusedPagesThroughPermittedQueues(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Refuse("mine.b", 3)
 		h.Refuse("hidden", 1)
@@ -109,7 +113,8 @@ func TestE15ListRefusedPagesThroughPermittedQueues(t *testing.T) {
 	})
 }
 
-func TestE15ResolveRefusedChangesOnlyTheSelectedMessages(t *testing.T) {
+// Rules: E15
+func TestRefused_ResolveRefusedChangesOnlyTheSelectedMessages(t *testing.T) {
 	var log strings.Builder
 	replicatest.Simulate(t, func(c *options.Options) { c.AuditLogger = slog.New(slog.NewTextHandler(&log, nil)) }, func(t *testing.T, h *replicatest.Replica) {
 		h.Refuse("q", admin.RefusedPage+3)
@@ -142,7 +147,8 @@ func TestE15ResolveRefusedChangesOnlyTheSelectedMessages(t *testing.T) {
 	})
 }
 
-func TestE15MessageWithAnInvalidQueueNameCanBeDiscarded(t *testing.T) {
+// Rules: E15
+func TestRefused_MessageWithAnInvalidQueueNameCanBeDiscarded(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		const name = "q\u00a0" // the SQL interface rejects only ASCII whitespace
 		h.Refuse(name, 1)
@@ -152,7 +158,8 @@ func TestE15MessageWithAnInvalidQueueNameCanBeDiscarded(t *testing.T) {
 	})
 }
 
-func TestE15GaugeCountsRefusedMessages(t *testing.T) {
+// Rules: E15
+func TestRefused_GaugeCountsRefusedMessages(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 1 }, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("a", 0)
 		for i, name := range []string{"a", "b", "c"} {

@@ -33,7 +33,8 @@ func addCompleted(h *replicatest.Replica, n int) (payloads []string) {
 	return payloads
 }
 
-func TestOB12CopyKeepsContent(t *testing.T) {
+// Rules: OB12
+func TestReplay_CopyKeepsContent(t *testing.T) {
 	h := replicatest.New(t)
 	require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{
 		Queue: "q", Payload: []byte("x"), ContentType: "text/plain", Attributes: map[string]string{"a": "1"}, Metadata: storage.Metadata{"m": "2"},
@@ -54,7 +55,8 @@ func TestOB12CopyKeepsContent(t *testing.T) {
 	require.Len(t, h.Snapshot(), 3, "a new replay makes a new copy")
 }
 
-func TestOB12CopyDoesNotCancelANewerVersion(t *testing.T) {
+// Rules: OB12
+func TestReplay_CopyDoesNotCancelANewerVersion(t *testing.T) {
 	h := replicatest.New(t)
 	enqueue := func(payload string) {
 		version := storage.NewMessage{Queue: "q", Payload: []byte(payload), OrderingKey: "k", ReplacePending: true}
@@ -67,7 +69,8 @@ func TestOB12CopyDoesNotCancelANewerVersion(t *testing.T) {
 	require.Equal(t, []string{"v2", "v1"}, h.CompleteAll())
 }
 
-func TestOB12OldestFirstWithoutOwnCopies(t *testing.T) {
+// Rules: OB12
+func TestReplay_OldestFirstWithoutOwnCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		want := addCompleted(h, 1300)
@@ -91,7 +94,8 @@ func TestOB12OldestFirstWithoutOwnCopies(t *testing.T) {
 	})
 }
 
-func TestOB12ContinueAndRetry(t *testing.T) {
+// Rules: OB12
+func TestReplay_ContinueAndRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		want, r := addCompleted(h, 10), replicatest.ReplayAll()
@@ -112,7 +116,8 @@ func TestOB12ContinueAndRetry(t *testing.T) {
 	})
 }
 
-func TestOB12LargePayloadsUseSmallBatches(t *testing.T) {
+// Rules: OB12
+func TestReplay_LargePayloadsUseSmallBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		m := storage.NewMessage{Queue: "q", Payload: bytes.Repeat([]byte("x"), admin.ReplayBatchBytes/4)}
@@ -124,7 +129,8 @@ func TestOB12LargePayloadsUseSmallBatches(t *testing.T) {
 	})
 }
 
-func TestOB12StopsAtFullQueue(t *testing.T) {
+// Rules: OB12
+func TestReplay_StopsAtFullQueue(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		require.NoError(t, replicatest.ErrorOf(h.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "q", Settings: api.Settings{MaxMessages: new(int64(3))}})))
 		const statsAge = time.Minute // long enough for the broker to count the queue again
@@ -142,7 +148,8 @@ func TestOB12StopsAtFullQueue(t *testing.T) {
 	})
 }
 
-func TestOB12InvalidRequests(t *testing.T) {
+// Rules: OB12
+func TestReplay_InvalidRequests(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	for _, c := range []struct {

@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestA18RetentionThatBreaksAScheduleOrSourceIsRefused(t *testing.T) {
+// Rules: A18
+func TestRetention_ThatBreaksAScheduleOrSourceIsRefused(t *testing.T) {
 	h, ctx := replicatest.New(t), t.Context()
 	update := func(queue, field string, d time.Duration) error {
 		spec := api.QueueSpec{Name: queue, Settings: api.Pick(&storage.QueueSettings{CompletedRetention: d, DeadRetention: d}, field)}

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAlertRulesWatchTheCausesThatAlert(t *testing.T) {
+func TestCause_AlertRulesWatchTheCausesThatAlert(t *testing.T) {
 	rules, err := os.ReadFile("../../../deploy/alerts.yml")
 	require.NoError(t, err)
 	var want, watched []string

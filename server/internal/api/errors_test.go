@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestErrorsOfInternalPackagesAreClassified(t *testing.T) {
+func TestErrors_OfInternalPackagesAreClassified(t *testing.T) {
 	for err, reason := range map[error]Reason{
 		ErrTooManyWaiters: ReasonTooManyWaiters,
 		ErrLaneFull:       ReasonTooManyWaiters,

@@ -10,7 +10,7 @@ import (
 
 // The number of violations must be bounded, because gRPC sends errors in headers and clients limit
 // the header size.
-func TestViolationsAreBounded(t *testing.T) {
+func TestValidate_ViolationsAreBounded(t *testing.T) {
 	c := &Validator{}
 	for range 10 * maxViolations {
 		c.Invalid("field", "is wrong")
@@ -18,7 +18,7 @@ func TestViolationsAreBounded(t *testing.T) {
 	require.Len(t, c.Violations, maxViolations)
 }
 
-func TestEachViolationHasItsOwnReason(t *testing.T) {
+func TestValidate_EachViolationHasItsOwnReason(t *testing.T) {
 	c := &Validator{}
 	c.reject(ReasonLeaseOutOfRange, "lease_ms", "is -1")
 	c.Invalid("max_messages", "is -4")
@@ -26,7 +26,8 @@ func TestEachViolationHasItsOwnReason(t *testing.T) {
 	require.Equal(t, ReasonInvalidArgument, c.Violations[1].Reason)
 }
 
-func TestS9ErrorTextIsTruncated(t *testing.T) {
+// Rules: S9
+func TestValidate_ErrorTextIsTruncated(t *testing.T) {
 	require.Equal(t, "ab", new(Validator).ErrorText("error", "a\x00b"))
 	long := "x"
 	for len(long) < 3000 {
@@ -37,7 +38,7 @@ func TestS9ErrorTextIsTruncated(t *testing.T) {
 	require.Equal(t, long[:1999], cut)
 }
 
-func TestContentHashDistinguishesContent(t *testing.T) {
+func TestValidate_ContentHashDistinguishesContent(t *testing.T) {
 	base := &storage.NewMessage{Payload: []byte("ab"), ContentType: "c", Attributes: map[string]string{"k": "v", "l": "w"}, Priority: 1, MaxAttempts: 2}
 	seen := map[[32]byte]string{storage.ContentHash(base): "base"}
 	for name, r := range map[string]*storage.NewMessage{

@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestR8_LostClaimNamesTheTimeout(t *testing.T) {
+// Rules: R8
+func TestAttempts_LostClaimNamesTheTimeout(t *testing.T) {
 	for _, tc := range []struct {
 		cause        string
 		lease, limit time.Duration

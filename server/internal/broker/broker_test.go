@@ -23,7 +23,7 @@ import (
 
 // These inputs can come only from in-process callers, because the gRPC codec rejects them before
 // they reach the broker.
-func TestInProcessInputIsValidated(t *testing.T) {
+func TestBroker_InProcessInputIsValidated(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	m, ctx := h.Take(), t.Context()
@@ -77,7 +77,7 @@ func TestInProcessInputIsValidated(t *testing.T) {
 	require.Equal(t, before, h.Snapshot())
 }
 
-func TestDerivedFieldsCannotBeForged(t *testing.T) {
+func TestBroker_DerivedFieldsCannotBeForged(t *testing.T) {
 	h := replicatest.New(t)
 	other, err := h.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "other"})
 	require.NoError(t, err)
@@ -93,7 +93,7 @@ func TestDerivedFieldsCannotBeForged(t *testing.T) {
 	require.Len(t, h.Snapshot(), 2)
 }
 
-func TestMetadataReachesTheWorker(t *testing.T) {
+func TestBroker_MetadataReachesTheWorker(t *testing.T) {
 	h := replicatest.New(t)
 	in := storage.NewMessage{Queue: "q", Metadata: storage.Metadata{"traceparent": "00-abc"}}
 	_, err := h.EnqueueOne(t.Context(), access.Caller{}, in)
@@ -104,7 +104,7 @@ func TestMetadataReachesTheWorker(t *testing.T) {
 	require.Equal(t, in.Metadata, h.Take().Message.Metadata)
 }
 
-func TestErrorsAreClassified(t *testing.T) {
+func TestBroker_ErrorsAreClassified(t *testing.T) {
 	h := replicatest.New(t)
 	h.Store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
 	_, err := h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{Queue: "q"})
@@ -118,7 +118,9 @@ func TestErrorsAreClassified(t *testing.T) {
 
 // If a completion is rejected because a follow-up reuses an idempotency key, the claim is still
 // held. Its stream must therefore keep watching it for revocation.
-func TestT6RejectedCompletionKeepsClaimWatched(t *testing.T) {
+//
+// Rules: T6
+func TestBroker_RejectedCompletionKeepsClaimWatched(t *testing.T) {
 	h := replicatest.New(t)
 	_, err := h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{Queue: "q", IdempotencyKey: "k"})
 	require.NoError(t, err)
@@ -130,7 +132,9 @@ func TestT6RejectedCompletionKeepsClaimWatched(t *testing.T) {
 }
 
 // Checking MaxQueues lists all queues, which is too expensive to repeat for every item.
-func TestS10QueueLimitIsCheckedOnceForRejectedItems(t *testing.T) {
+//
+// Rules: S10
+func TestBroker_QueueLimitIsCheckedOnceForRejectedItems(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t, func(c *options.Options) { c.MaxQueues = 2 })
 		synctest.Wait() // maintenance also lists the queues, so let its first round finish

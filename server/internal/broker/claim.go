@@ -70,7 +70,7 @@ func (r *ClaimResult) LeaseClock() time.Time { return r.Now.Add(time.Since(r.sen
 func (b *Broker) Claim(ctx context.Context, c access.Caller, r ClaimRequest) (res ClaimResult, err error) {
 	defer api.WrapError(ctx, &err)
 	// The steps before and after the wait are separate functions that take pointers. This keeps the
-	// goroutine stack of a waiting request within 8 KiB; see TestMemoryOfWaitersAndStreams_NoRace.
+	// goroutine stack of a waiting request within 8 KiB; see TestWaiters_MemoryOfWaitersAndStreams_NoRace.
 	var req dispatch.Request
 	if ctx, err = b.access.Begin(ctx, &c, access.ActClaim); err != nil {
 		return res, err

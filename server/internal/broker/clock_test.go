@@ -47,7 +47,8 @@ func (s *slowStore) Renew(ctx context.Context, p storage.RenewParams) (storage.R
 	return storage.RenewResult{Now: now, Items: []storage.Renewed{{Status: storage.ItemApplied, LeaseEnd: now.Add(p.Items[0].Lease)}}}, nil
 }
 
-func TestR9RemainingLeaseCountsOnlyTimeSinceTheGrant(t *testing.T) {
+// Rules: R9
+func TestClock_RemainingLeaseCountsOnlyTimeSinceTheGrant(t *testing.T) {
 	const lease = 30 * time.Second
 	for name, s := range map[string]*slowStore{
 		"wait for a lock":   {before: 1200 * time.Millisecond},

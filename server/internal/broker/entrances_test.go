@@ -36,7 +36,9 @@ func commitRow(h *replicatest.Replica, m storage.NewMessage) error {
 }
 
 // A router's copies are follow-ups.
-func TestE16EveryEntranceHasTheSameRules(t *testing.T) {
+//
+// Rules: E16
+func TestEntrances_EveryEntranceHasTheSameRules(t *testing.T) {
 	type message = storage.NewMessage
 	entrances := map[string]func(*replicatest.Replica, message) error{
 		"enqueue": func(h *replicatest.Replica, m message) error {
@@ -114,7 +116,8 @@ func TestE16EveryEntranceHasTheSameRules(t *testing.T) {
 	}
 }
 
-func TestE16ForgedRowLeavesRejectedEventsAlone(t *testing.T) {
+// Rules: E16
+func TestEntrances_ForgedRowLeavesRejectedEventsAlone(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		kept := storage.NewMessage{Queue: "in.rejected", IdempotencyKey: api.RejectedKey + "1", OrderingKey: api.RejectedKey}
 		_, err := h.EnqueueWith(t.Context(), access.Caller{}, broker.EnqueueOptions{AllowReservedKeys: true}, kept)
@@ -134,7 +137,8 @@ func TestE16ForgedRowLeavesRejectedEventsAlone(t *testing.T) {
 	})
 }
 
-func TestE16TickCannotBeForestalledButCanBeForwarded(t *testing.T) {
+// Rules: E16
+func TestEntrances_TickCannotBeForestalledButCanBeForwarded(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.StoreSchedule(schedule.Spec{Queue: "q", Name: "s", Every: 10 * time.Second, Overlap: "wait"})
 		replicatest.Pass(9)

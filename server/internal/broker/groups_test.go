@@ -19,7 +19,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestF8ReplayCopiesMembersWithoutTheirBatch(t *testing.T) {
+// Rules: F8
+func TestGroups_ReplayCopiesMembersWithoutTheirBatch(t *testing.T) {
 	h := replicatest.New(t)
 	member := storage.NewMessage{Queue: "q", GroupKey: "g", OrderingKey: "k", Batch: storage.BatchRef{Key: "b"}}
 	require.NoError(t, replicatest.ErrorOf(h.Enqueue(t.Context(), access.Caller{}, []storage.NewMessage{member, {Queue: "q", AfterBatch: "b"}})))
@@ -33,7 +34,8 @@ func TestF8ReplayCopiesMembersWithoutTheirBatch(t *testing.T) {
 	require.Zero(t, replayed.Flow)
 }
 
-func TestF6FollowUpsInheritGroupAndBatch(t *testing.T) {
+// Rules: F6
+func TestGroups_FollowUpsInheritGroupAndBatch(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		// Replica a knows the parent from its claim, and b has to read it.
 		for _, h := range []*replicatest.Replica{a, b} {
@@ -61,7 +63,8 @@ func TestF6FollowUpsInheritGroupAndBatch(t *testing.T) {
 	})
 }
 
-func TestF6InheritedBatchNeedsNoRole(t *testing.T) {
+// Rules: F6
+func TestGroups_InheritedBatchNeedsNoRole(t *testing.T) {
 	h := replicatest.New(t)
 	batch := storage.BatchRef{Queue: "home", Key: "b"}
 	require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{Queue: "q", Batch: batch})))
@@ -74,7 +77,9 @@ func TestF6InheritedBatchNeedsNoRole(t *testing.T) {
 }
 
 // A follow-up in a client transaction inherits by name, so it would join a batch of the new queue.
-func TestF8MemberOfADeletedHomeIsDeliveredWithoutItsBatch(t *testing.T) {
+//
+// Rules: F8
+func TestGroups_MemberOfADeletedHomeIsDeliveredWithoutItsBatch(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		member := storage.NewMessage{Queue: "q", Batch: storage.BatchRef{Queue: "home", Key: "b"}}
 		require.NoError(t, replicatest.ErrorOf(a.Enqueue(t.Context(), access.Caller{}, slices.Repeat([]storage.NewMessage{member}, 3))))
@@ -93,7 +98,8 @@ func TestF8MemberOfADeletedHomeIsDeliveredWithoutItsBatch(t *testing.T) {
 	})
 }
 
-func TestF5FollowUpWithUnknownBatchCreatesNoQueue(t *testing.T) {
+// Rules: F5
+func TestGroups_FollowUpWithUnknownBatchCreatesNoQueue(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	m := h.Take()
@@ -105,7 +111,9 @@ func TestF5FollowUpWithUnknownBatchCreatesNoQueue(t *testing.T) {
 }
 
 // The periodic jobs alone would take up to a second for each of these steps.
-func TestW3MembersAreDeliveredWhenDue(t *testing.T) {
+//
+// Rules: W3
+func TestGroups_MembersAreDeliveredWhenDue(t *testing.T) {
 	replicatest.WithIdleReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		h.Start()
 		claimAfter := func(want time.Duration) storage.Claimed {
@@ -134,7 +142,8 @@ func TestW3MembersAreDeliveredWhenDue(t *testing.T) {
 	})
 }
 
-func TestW3MembersThatOthersDelayAreDeliveredWhenDue(t *testing.T) {
+// Rules: W3
+func TestGroups_MembersThatOthersDelayAreDeliveredWhenDue(t *testing.T) {
 	replicatest.WithIdleReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		// If a's jobs ran, they could admit the member first. SQLite has no notifications, so b would
 		// then find it only at its next poll.
@@ -160,7 +169,8 @@ func TestW3MembersThatOthersDelayAreDeliveredWhenDue(t *testing.T) {
 	})
 }
 
-func TestG6UnsettledClaimsReachTheGroupRate(t *testing.T) {
+// Rules: G6
+func TestGroups_UnsettledClaimsReachTheGroupRate(t *testing.T) {
 	replicatest.WithIdleReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		// If the other replica's jobs ran, they could admit a member first. SQLite has no notifications,
 		// so h would then find it only at its next poll.
@@ -176,7 +186,8 @@ func TestG6UnsettledClaimsReachTheGroupRate(t *testing.T) {
 	})
 }
 
-func TestG4FollowUpJoinsTheDefaultGroup(t *testing.T) {
+// Rules: G4
+func TestGroups_FollowUpJoinsTheDefaultGroup(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.PerGroup.MaxInFlight = 1 })
 	h.Add(1)
 	require.NoError(t, h.Apply(replicatest.Complete(h.Take(), storage.NewMessage{Queue: "q"}, storage.NewMessage{Queue: "q"}, storage.NewMessage{Queue: "new"}, storage.NewMessage{Queue: "new"})))
@@ -185,14 +196,16 @@ func TestG4FollowUpJoinsTheDefaultGroup(t *testing.T) {
 	}
 }
 
-func TestG4OrderedMessagesStayOutsideTheDefaultGroup(t *testing.T) {
+// Rules: G4
+func TestGroups_OrderedMessagesStayOutsideTheDefaultGroup(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.PerGroup.MaxInFlight = 1 })
 	ordered := []storage.NewMessage{{Queue: "q", OrderingKey: "a"}, {Queue: "q", OrderingKey: "b"}}
 	require.NoError(t, replicatest.ErrorOf(h.Enqueue(t.Context(), access.Caller{}, ordered)))
 	require.Len(t, h.Poll("q", "w", 2), 2)
 }
 
-func TestG4ReferenceFindsAMemberOfTheDefaultGroup(t *testing.T) {
+// Rules: G4
+func TestGroups_ReferenceFindsAMemberOfTheDefaultGroup(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.PerGroup.MaxInFlight = 1 })
 	h.Add(1)
 	db, err := sql.Open("sqlite", "file:"+h.Path+"?_pragma=busy_timeout(60000)")
@@ -205,7 +218,8 @@ func TestG4ReferenceFindsAMemberOfTheDefaultGroup(t *testing.T) {
 	require.True(t, m.Blocked)
 }
 
-func TestCP1WaitReturnsProgressFromAStream(t *testing.T) {
+// Rules: CP1
+func TestGroups_WaitReturnsProgressFromAStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		h.Add(1)

@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/server/options"
 )
 
-func TestT4SlowReaderIsDisconnected(t *testing.T) {
+// Rules: T4
+func TestHeartbeat_SlowReaderIsDisconnected(t *testing.T) {
 	h := replicatest.New(t)
 	h.SetSendTimeout(300 * time.Millisecond)
 	h.Add(1)
@@ -27,7 +28,9 @@ func TestT4SlowReaderIsDisconnected(t *testing.T) {
 
 // Stream memory runs out while the sessions are already blocked in Recv. Backpressure cannot stop
 // their next requests, so large ones must be rejected.
-func TestT4LargeRequestsAreRejectedAtMemoryLimit(t *testing.T) {
+//
+// Rules: T4
+func TestHeartbeat_LargeRequestsAreRejectedAtMemoryLimit(t *testing.T) {
 	const limit = 16 << 20
 	h := replicatest.New(t, func(c *options.Options) { c.MaxStreamBytes = limit })
 	h.Add(2)

@@ -18,7 +18,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestO10EnqueueFailsWhileEarlierRowsCannotBeIngested(t *testing.T) {
+// Rules: O10
+func TestIngest_EnqueueFailsWhileEarlierRowsCannotBeIngested(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("q", 0)
 		h.Store.Inject(faults.Ingest, faults.Fault{Err: storage.ErrLocked})
@@ -36,7 +37,8 @@ func TestO10EnqueueFailsWhileEarlierRowsCannotBeIngested(t *testing.T) {
 	})
 }
 
-func TestO10EnqueueBehindAFloodNamesTheBacklog(t *testing.T) {
+// Rules: O10
+func TestIngest_EnqueueBehindAFloodNamesTheBacklog(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("q", 0)
 		h.Store.Inject(faults.Ingest, faults.Fault{Delay: 3 * time.Second})
@@ -47,7 +49,8 @@ func TestO10EnqueueBehindAFloodNamesTheBacklog(t *testing.T) {
 	})
 }
 
-func TestE15CreatingAQueueRetriesALimitedNumberOfRefusedMessages(t *testing.T) {
+// Rules: E15
+func TestIngest_CreatingAQueueRetriesALimitedNumberOfRefusedMessages(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Refuse("new", 10_001)
 		h.Fill("new", 0)
@@ -60,7 +63,9 @@ func TestE15CreatingAQueueRetriesALimitedNumberOfRefusedMessages(t *testing.T) {
 
 // On SQL Server, ListIncoming skips a row that another replica is moving. If that replica rolls
 // back, the row is waiting again.
-func TestM1KeyMatchesAfterAnotherReplicaFailsToIngestIt(t *testing.T) {
+//
+// Rules: M1
+func TestIngest_KeyMatchesAfterAnotherReplicaFailsToIngestIt(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("q", 0)
 		h.Commit("q", 1)

@@ -19,7 +19,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestWaitAndRunTimes(t *testing.T) {
+func TestOutcomes_WaitAndRunTimes(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.DefaultLease = time.Hour })
 	other := replicatest.New(t, func(c *options.Options) { c.Store = h.Store })
 	h.Add(1)
@@ -49,7 +49,7 @@ func TestWaitAndRunTimes(t *testing.T) {
 	require.Subset(t, h.Scrape(), map[string]float64{"message_run_seconds q count": 1})
 }
 
-func TestDeadLettersAreCountedByReason(t *testing.T) {
+func TestOutcomes_DeadLettersAreCountedByReason(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.MaxAttempts, c.QueueDefaults.DefaultLease = 1, time.Hour })
 	require.Subset(t, h.Scrape(), map[string]float64{"claims_lost_total pull": 0})
 	h.Add(3)
@@ -67,7 +67,7 @@ func TestDeadLettersAreCountedByReason(t *testing.T) {
 	})
 }
 
-func TestExpiredLeaseLogIsRateLimited(t *testing.T) {
+func TestOutcomes_ExpiredLeaseLogIsRateLimited(t *testing.T) {
 	var log bytes.Buffer
 	replicatest.Simulate(t, func(c *options.Options) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) }, func(t *testing.T, h *replicatest.Replica) {
 		expire := func(q storage.Queue, n int) (logged int) {
@@ -84,7 +84,7 @@ func TestExpiredLeaseLogIsRateLimited(t *testing.T) {
 	})
 }
 
-func TestEveryWayToEnqueueIsCountedAlike(t *testing.T) {
+func TestOutcomes_EveryWayToEnqueueIsCountedAlike(t *testing.T) {
 	keyed := func(n int) (ms []storage.NewMessage) {
 		for i := range n {
 			ms = append(ms, storage.NewMessage{Queue: "q", Payload: []byte("hi"), OrderingKey: "o", IdempotencyKey: fmt.Sprint("k", i+1)})

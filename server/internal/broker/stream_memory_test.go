@@ -15,7 +15,8 @@ func (b *streamMemory) usage() (used int64, conns int) {
 	return b.used, len(b.byKey)
 }
 
-func TestT4MemoryBackpressure(t *testing.T) {
+// Rules: T4
+func TestStreamMemory_MemoryBackpressure(t *testing.T) {
 	b := newStreamMemory(200, prometheus.NewGauge(prometheus.GaugeOpts{Name: "queuebox_x", Help: "Test gauge."}))
 	one, two, other := b.open("", "a"), b.open("", "a"), b.open("", "b")
 	require.NoError(t, one.wait(t.Context()))
@@ -45,7 +46,9 @@ func TestT4MemoryBackpressure(t *testing.T) {
 
 // Backpressure begins at half the memory limit. Requests that were already in transit are admitted
 // up to the full limit.
-func TestT4MemoryAdmission(t *testing.T) {
+//
+// Rules: T4
+func TestStreamMemory_MemoryAdmission(t *testing.T) {
 	const mib = 1 << 20
 	b := newStreamMemory(16*mib, prometheus.NewGauge(prometheus.GaugeOpts{Name: "queuebox_x", Help: "Test gauge."}))
 	one, two, other := b.open("", "a"), b.open("", "a"), b.open("", "b")

@@ -19,7 +19,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestE14MessagesInheritTheCallersTrace(t *testing.T) {
+// Rules: E14
+func TestTracing_MessagesInheritTheCallersTrace(t *testing.T) {
 	parent := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1}, SpanID: trace.SpanID{2}})
 	ms := []storage.NewMessage{
 		{Metadata: storage.Metadata{"a": "b"}},
@@ -33,7 +34,7 @@ func TestE14MessagesInheritTheCallersTrace(t *testing.T) {
 	require.Len(t, ms[0].Metadata, 1, "the caller's message is unchanged")
 }
 
-func TestBrokerStartsATraceForAnUntracedMessage(t *testing.T) {
+func TestTracing_BrokerStartsATraceForAnUntracedMessage(t *testing.T) {
 	recorder := tracetest.NewSpanRecorder()
 	h := replicatest.New(t, func(c *options.Options) {
 		c.TracerProvider = sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(recorder))

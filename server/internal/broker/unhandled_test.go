@@ -38,7 +38,8 @@ func requireReplay(t *testing.T, h *replicatest.Replica, s broker.Settlement, wa
 	require.Equal(t, want, settleOne(t, h, s))
 }
 
-func TestS19_UnhandledMessageIsRetriedAfterAnHour(t *testing.T) {
+// Rules: S19
+func TestUnhandled_MessageIsRetriedAfterAnHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := replicatest.VirtualStore(t)
 		twoAttempts := func(o *options.Options) { o.QueueDefaults.MaxAttempts = 2 }
@@ -80,7 +81,8 @@ func TestS19_UnhandledMessageIsRetriedAfterAnHour(t *testing.T) {
 	})
 }
 
-func TestS19_AnotherFailureRestartsTheHour(t *testing.T) {
+// Rules: S19
+func TestUnhandled_AnotherFailureRestartsTheHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.Attach(t, replicatest.VirtualStore(t))
 		h.Add(1)
@@ -99,7 +101,8 @@ func TestS19_AnotherFailureRestartsTheHour(t *testing.T) {
 	})
 }
 
-func TestS19_SnoozeRestartsTheHour(t *testing.T) {
+// Rules: S19
+func TestUnhandled_SnoozeRestartsTheHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.Attach(t, replicatest.VirtualStore(t))
 		h.Add(1)
@@ -122,7 +125,8 @@ func (s largeQueues) QueueStats(ctx context.Context, id int64, o storage.CountOp
 	return st, err
 }
 
-func TestS19_HealthyBacklogDoesNotLengthenTheDelay(t *testing.T) {
+// Rules: S19
+func TestUnhandled_HealthyBacklogDoesNotLengthenTheDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.Attach(t, largeQueues{replicatest.VirtualStore(t)})
 		h.Add(1)
@@ -133,7 +137,8 @@ func TestS19_HealthyBacklogDoesNotLengthenTheDelay(t *testing.T) {
 	})
 }
 
-func TestS19_BatchMixesUnhandledAndOtherSettlements(t *testing.T) {
+// Rules: S19
+func TestUnhandled_BatchMixesUnhandledAndOtherSettlements(t *testing.T) {
 	h := replicatest.New(t)
 	ms := []storage.NewMessage{{Queue: "q"}, {Queue: "q", OrderingKey: "k"}, {Queue: "q", GroupKey: "g"}, {Queue: "q"}, {Queue: "q"}}
 	require.NoError(t, replicatest.ErrorOf(h.Enqueue(t.Context(), access.Caller{}, ms)))
@@ -152,7 +157,8 @@ func TestS19_BatchMixesUnhandledAndOtherSettlements(t *testing.T) {
 	_ = replicatest.RequireReason(t, res.Items[4].Err, api.ReasonClaimSettled)
 }
 
-func TestS19_NewerVersionReplacesAnUnhandledMessage(t *testing.T) {
+// Rules: S19
+func TestUnhandled_NewerVersionReplacesAnUnhandledMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.Attach(t, replicatest.VirtualStore(t))
 		enqueue := func() {

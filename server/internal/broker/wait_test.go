@@ -53,7 +53,8 @@ func awaitDatabaseTick(h *replicatest.Replica) {
 	require.NoError(h.T, err)
 }
 
-func TestM3WaitEnds(t *testing.T) {
+// Rules: M3
+func TestWait_Ends(t *testing.T) {
 	type scene struct {
 		*replicatest.Replica
 		ref    storage.Ref
@@ -154,7 +155,8 @@ func TestM3WaitEnds(t *testing.T) {
 	}
 }
 
-func TestM3WaitReportsAnAttemptThatFailedOnAnotherReplica(t *testing.T) {
+// Rules: M3
+func TestWait_ReportsAnAttemptThatFailedOnAnotherReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		h.Add(1)
@@ -176,7 +178,8 @@ func TestM3WaitReportsAnAttemptThatFailedOnAnotherReplica(t *testing.T) {
 	})
 }
 
-func TestM3RefusedRowYieldsToALaterMessageWithItsKey(t *testing.T) {
+// Rules: M3
+func TestWait_RefusedRowYieldsToALaterMessageWithItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		h.Fill("q", 0)
@@ -200,7 +203,8 @@ func TestM3RefusedRowYieldsToALaterMessageWithItsKey(t *testing.T) {
 	})
 }
 
-func TestM3WaitersShareOnePoll(t *testing.T) {
+// Rules: M3
+func TestWait_WaitersShareOnePoll(t *testing.T) {
 	need.Slow(t, "starts 1,000 calls")
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
@@ -218,7 +222,8 @@ func TestM3WaitersShareOnePoll(t *testing.T) {
 	})
 }
 
-func TestM3WaiterLimits(t *testing.T) {
+// Rules: M3
+func TestWait_WaiterLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, ctx := replicatest.New(t, func(c *options.Options) { c.MaxWaiters = 2 }), t.Context()
 		h.Add(1)
@@ -240,7 +245,9 @@ func TestM3WaiterLimits(t *testing.T) {
 }
 
 // A committed message is ingested by the lookup itself, so an unknown key is not worth waiting for.
-func TestM3WaitForUnknownKeyFailsAtOnce(t *testing.T) {
+//
+// Rules: M3
+func TestWait_ForUnknownKeyFailsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, began := replicatest.New(t), time.Now()
 		h.Add(1)
@@ -250,7 +257,8 @@ func TestM3WaitForUnknownKeyFailsAtOnce(t *testing.T) {
 	})
 }
 
-func TestM4RescheduleWakesWaitingClaim(t *testing.T) {
+// Rules: M4
+func TestWait_RescheduleWakesWaitingClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{Queue: "q", Delay: time.Hour})))
@@ -265,7 +273,7 @@ func TestM4RescheduleWakesWaitingClaim(t *testing.T) {
 	})
 }
 
-func TestInvalidWaitAndRescheduleRequests(t *testing.T) {
+func TestWait_InvalidWaitAndRescheduleRequests(t *testing.T) {
 	h := replicatest.New(t)
 	wait := func(target api.Target, d time.Duration) error {
 		return replicatest.ErrorOf(h.WaitMessage(t.Context(), access.Caller{}, target, d))

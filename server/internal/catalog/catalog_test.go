@@ -49,7 +49,7 @@ func (s *racingStore) CreateQueue(context.Context, string, storage.QueueSettings
 
 // When two requests create the same queue, the one that loses must look up the queue again. It must
 // not reuse a concurrent lookup that started before the queue existed.
-func TestConcurrentlyCreatedQueueIsFound(t *testing.T) {
+func TestCatalog_ConcurrentlyCreatedQueueIsFound(t *testing.T) {
 	racing := &racingStore{lookups: make(chan chan storage.Queue), creating: make(chan struct{}), created: make(chan struct{})}
 	c := testResolver(t, racing)
 	q := storage.Queue{ID: 7, Name: "q"}
@@ -91,7 +91,9 @@ func (hungStore) GetQueue(ctx context.Context, _ string) (storage.Queue, error) 
 
 // If the statement timeout expires while the caller still has time, the error reports an
 // unavailable database rather than an exceeded deadline.
-func TestD3StatementTimeoutMeansUnavailable(t *testing.T) {
+//
+// Rules: D3
+func TestCatalog_StatementTimeoutMeansUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := testResolver(t, hungStore{})
 		c.catalog.byName = store.NewCache(time.Now, catalogTTL, 2*store.StatementTimeout, c.catalog.load)

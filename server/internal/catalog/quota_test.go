@@ -70,7 +70,8 @@ func quotaHarness(t *testing.T, limit string, configure func(*options.Options)) 
 	}
 }
 
-func TestA15A17QueueShareHoldsOnEveryPath(t *testing.T) {
+// Rules: A15, A17
+func TestQuota_QueueShareHoldsOnEveryPath(t *testing.T) {
 	h, refused := quotaHarness(t, "queues", func(c *options.Options) { c.MaxQueues = 12 })
 	ctx, a := t.Context(), h.Principal("a", "producer:*", "admin:b.a*")
 	// The queues have the other tenant's prefix, and still count only toward their creator.
@@ -116,7 +117,8 @@ func TestA15A17QueueShareHoldsOnEveryPath(t *testing.T) {
 	requireServes(h, b, "b.2")
 }
 
-func TestA17QuotasOfOperatorsAndExplicitLimits(t *testing.T) {
+// Rules: A17
+func TestQuotas_OfOperatorsAndExplicitLimits(t *testing.T) {
 	for name, test := range map[string]struct {
 		grant string
 		own   int
@@ -145,7 +147,8 @@ func TestA17QuotasOfOperatorsAndExplicitLimits(t *testing.T) {
 	}
 }
 
-func TestA15A17MessageQuotaHoldsOnEveryPath(t *testing.T) {
+// Rules: A15, A17
+func TestQuota_MessageQuotaHoldsOnEveryPath(t *testing.T) {
 	h, refused := quotaHarness(t, "messages", func(c *options.Options) { c.PrincipalLimits.Messages = 4 })
 	ctx, a := t.Context(), h.Principal("a", "admin:a.*")
 	require.NoError(t, h.Send(a, "a.1", 4))
@@ -186,7 +189,8 @@ func TestA15A17MessageQuotaHoldsOnEveryPath(t *testing.T) {
 	require.Less(t, res.Report.FractionDone, 1.0)
 }
 
-func TestL3FollowUpsObeyMaxMessages(t *testing.T) {
+// Rules: L3
+func TestQuota_FollowUpsObeyMaxMessages(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.MaxMessages = 3 })
 	h.Add(3)
 	require.NoError(t, h.Send(access.Caller{}, "next", 2))
@@ -211,7 +215,8 @@ func TestL3FollowUpsObeyMaxMessages(t *testing.T) {
 	require.NoError(t, h.Apply(second))
 }
 
-func TestL3ReplacementsNeedNoRoom(t *testing.T) {
+// Rules: L3
+func TestQuota_ReplacementsNeedNoRoom(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.MaxMessages = 2 })
 	version := func(key string) storage.NewMessage {
 		return storage.NewMessage{Queue: "q", OrderingKey: key, ReplacePending: true, Delay: time.Hour}
@@ -232,7 +237,8 @@ func TestL3ReplacementsNeedNoRoom(t *testing.T) {
 	require.NoError(t, h.Apply(completion(h, "q", version("a"), storage.NewMessage{Queue: "q"})))
 }
 
-func TestL3FollowUpsThatReplaceUseNoRoom(t *testing.T) {
+// Rules: L3
+func TestQuota_FollowUpsThatReplaceUseNoRoom(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.MaxMessages = 2 })
 	version := storage.NewMessage{Queue: "latest", OrderingKey: "k", ReplacePending: true}
 	for range 5 {
@@ -242,7 +248,8 @@ func TestL3FollowUpsThatReplaceUseNoRoom(t *testing.T) {
 	require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{Queue: "latest"})))
 }
 
-func TestL3RedriveObeysMaxMessagesUnlessItUnblocks(t *testing.T) {
+// Rules: L3
+func TestQuota_RedriveObeysMaxMessagesUnlessItUnblocks(t *testing.T) {
 	for ordering, full := range map[storage.OrderingMode]bool{storage.OrderingSkipDead: true, storage.OrderingBlockOnDead: false} {
 		h := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.MaxMessages, c.QueueDefaults.Ordering = 1, ordering })
 		h.Add(1)
@@ -257,7 +264,8 @@ func TestL3RedriveObeysMaxMessagesUnlessItUnblocks(t *testing.T) {
 	}
 }
 
-func TestA17FollowUpsCountTowardTheRate(t *testing.T) {
+// Rules: A17
+func TestQuota_FollowUpsCountTowardTheRate(t *testing.T) {
 	h := replicatest.New(t, replicatest.LongWaits, func(o *options.Options) { o.PrincipalLimits = auth.Limits{Rate: 1e-6} })
 	h.Add(4)
 	c, next := h.Principal("a", "admin:q"), storage.NewMessage{Queue: "q"}
@@ -275,7 +283,8 @@ func TestA17FollowUpsCountTowardTheRate(t *testing.T) {
 	require.NoError(t, h.Apply(limited), "the claim is still valid")
 }
 
-func TestA17StoredSchedulesAreLimitedPerPrincipal(t *testing.T) {
+// Rules: A17
+func TestQuota_StoredSchedulesAreLimitedPerPrincipal(t *testing.T) {
 	h, refused := quotaHarness(t, "schedules", func(c *options.Options) { c.MaxSchedules = 2 })
 	put := func(principal, queue string) error {
 		return replicatest.ErrorOf(h.PutSchedule(t.Context(), h.Principal(principal, "producer:*"), schedule.Spec{Queue: queue, Name: "s", Cron: "@yearly"}))

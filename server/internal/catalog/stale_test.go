@@ -27,7 +27,8 @@ func replaceQueue(h *replicatest.Replica) storage.Ref {
 	return res.Items[0].Ref
 }
 
-func TestI2_StaleCatalog(t *testing.T) {
+// Rules: I2
+func TestStale_Catalog(t *testing.T) {
 	h, ctx := replicatest.New(t, func(c *options.Options) { c.PollInterval = 50 * time.Millisecond }), t.Context()
 	h.Catalog.Freeze()
 	h.Add(1)
@@ -97,7 +98,8 @@ func TestI2_StaleCatalog(t *testing.T) {
 	})
 }
 
-func TestI3_DeleteQueueFreesResources(t *testing.T) {
+// Rules: I3
+func TestStale_DeleteQueueFreesResources(t *testing.T) {
 	h, ctx := replicatest.New(t, func(c *options.Options) { c.QueueDefaults.MaxMessages = 10 }), t.Context()
 	h.Catalog.Freeze()
 	_, err := h.Enqueue(ctx, access.Caller{}, []storage.NewMessage{{Queue: "q"}, {Queue: "kept"}})
@@ -124,7 +126,8 @@ func TestI3_DeleteQueueFreesResources(t *testing.T) {
 	require.Len(t, h.Catalog.Counts.Tracked(), 1)
 }
 
-func TestI2_ETagDoesNotMatchRecreatedQueue(t *testing.T) {
+// Rules: I2
+func TestStale_ETagDoesNotMatchRecreatedQueue(t *testing.T) {
 	h := replicatest.New(t)
 	q, err := h.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "q"})
 	require.NoError(t, err)

@@ -57,7 +57,8 @@ func isOpen(s *Stream) bool {
 	return s.conn.budget != nil
 }
 
-func TestA11StalledConnectionIsClosedBeforeBusyOne(t *testing.T) {
+// Rules: A11
+func TestLimiter_StalledConnectionIsClosedBeforeBusyOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
 		busy, stalled := connect(t, l, true), connect(t, l, true)
@@ -69,7 +70,8 @@ func TestA11StalledConnectionIsClosedBeforeBusyOne(t *testing.T) {
 	})
 }
 
-func TestA11UnauthenticatedConnectionsDisplaceOnlyEachOther(t *testing.T) {
+// Rules: A11
+func TestLimiter_UnauthenticatedConnectionsDisplaceOnlyEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
 		trusted, oldest := connect(t, l, true), connect(t, l, false)
@@ -82,7 +84,8 @@ func TestA11UnauthenticatedConnectionsDisplaceOnlyEachOther(t *testing.T) {
 	})
 }
 
-func TestA11WaitForReadersEndsWhenResponsesAreSent(t *testing.T) {
+// Rules: A11
+func TestLimiter_WaitForReadersEndsWhenResponsesAreSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
 		s := connect(t, l, true)
@@ -94,7 +97,8 @@ func TestA11WaitForReadersEndsWhenResponsesAreSent(t *testing.T) {
 	})
 }
 
-func TestA11ShutdownKeepsRunningCalls(t *testing.T) {
+// Rules: A11
+func TestLimiter_ShutdownKeepsRunningCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
 		running, silent := connect(t, l, true), connect(t, l, false)
@@ -105,7 +109,8 @@ func TestA11ShutdownKeepsRunningCalls(t *testing.T) {
 	})
 }
 
-func TestA11SlowReaderIsNotClosed(t *testing.T) {
+// Rules: A11
+func TestLimiter_SlowReaderIsNotClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
 		slow, trickling := connect(t, l, true), connect(t, l, true)
@@ -145,7 +150,8 @@ func beginUploadAs(t *testing.T, l *Limiter, owner tenant, size uint32) *Stream 
 	return s
 }
 
-func TestA11LargeRequestsWaitForMemory(t *testing.T) {
+// Rules: A11
+func TestLimiter_LargeRequestsWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, began := newLimiter(), time.Now()
 		first := beginUpload(t, l, 4*mib)
@@ -163,7 +169,9 @@ func TestA11LargeRequestsWaitForMemory(t *testing.T) {
 }
 
 // A health watch needs no credential, so it stays open after its client's credential is revoked.
-func TestA11HealthWatchDoesNotReserveAConnection(t *testing.T) {
+//
+// Rules: A11
+func TestLimiter_HealthWatchDoesNotReserveAConnection(t *testing.T) {
 	l := newLimiter()
 	l.cfg.MaxConnections = 1
 	watch := connect(t, l, false)
@@ -176,7 +184,9 @@ func TestA11HealthWatchDoesNotReserveAConnection(t *testing.T) {
 }
 
 // nginx opens a connection for each call, so a burst of calls is a burst of new connections.
-func TestA11BurstOfConnectionsIsQueued(t *testing.T) {
+//
+// Rules: A11
+func TestLimiter_BurstOfConnectionsIsQueued(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const burst = 2000
 		l := newLimiter()
@@ -195,7 +205,8 @@ func TestA11BurstOfConnectionsIsQueued(t *testing.T) {
 	})
 }
 
-func TestA15StalledUploadsDelayOnlyTheirOwner(t *testing.T) {
+// Rules: A15
+func TestLimiter_StalledUploadsDelayOnlyTheirOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, began := newLimiter(), time.Now()
 		beginUploadAs(t, l, "hostile", 9*mib)
@@ -206,7 +217,8 @@ func TestA15StalledUploadsDelayOnlyTheirOwner(t *testing.T) {
 	})
 }
 
-func TestA15BuffersCloseTheOwnerThatHoldsMost(t *testing.T) {
+// Rules: A15
+func TestLimiter_BuffersCloseTheOwnerThatHoldsMost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
 		var closed []string
@@ -222,7 +234,8 @@ func TestA15BuffersCloseTheOwnerThatHoldsMost(t *testing.T) {
 	})
 }
 
-func TestA15SlowReaderDelaysOnlyItsOwner(t *testing.T) {
+// Rules: A15
+func TestLimiter_SlowReaderDelaysOnlyItsOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, began := newLimiter(), time.Now()
 		hostile, other := connectAs(t, l, "hostile"), connectAs(t, l, "other")
@@ -236,7 +249,8 @@ func TestA15SlowReaderDelaysOnlyItsOwner(t *testing.T) {
 	})
 }
 
-func TestA8EndedCredentialClosesOnlyItsStalledConnections(t *testing.T) {
+// Rules: A8
+func TestLimiter_EndedCredentialClosesOnlyItsStalledConnections(t *testing.T) {
 	l := newLimiter()
 	silent, unread, running, proxied := connectAs(t, l, "revoked"), connectAs(t, l, "revoked"), connectAs(t, l, "revoked"), connectAs(t, l, "revoked")
 	unread.Decoded(0)

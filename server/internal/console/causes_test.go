@@ -176,7 +176,8 @@ func causeCases() map[api.QueueCause]causeCase {
 	}
 }
 
-func TestM9ExplainConsoleAndMetricAgreeOnEveryCause(t *testing.T) {
+// Rules: M9
+func TestCauses_ExplainConsoleAndMetricAgreeOnEveryCause(t *testing.T) {
 	t.Parallel()
 	cases := causeCases()
 	for _, cause := range api.Causes() {
@@ -233,7 +234,8 @@ func TestM9ExplainConsoleAndMetricAgreeOnEveryCause(t *testing.T) {
 	}
 }
 
-func TestM9UnhandledMessageIsAProblemThatNamesItsTask(t *testing.T) {
+// Rules: M9
+func TestCauses_UnhandledMessageIsAProblemThatNamesItsTask(t *testing.T) {
 	t.Parallel()
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		s := scene{a, b}

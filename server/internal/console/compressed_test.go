@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestACompressedPayloadIsShownDecompressed(t *testing.T) {
+func TestCompressed_ACompressedPayloadIsShownDecompressed(t *testing.T) {
 	c := newRoleConsole(t)
 	for text, want := range map[string]string{"hello": "Text (decompressed)", strings.Repeat("x", maxDecodedBytes+1): "Binary"} {
 		var zipped bytes.Buffer

@@ -26,7 +26,7 @@ import (
 
 const hostile = `<img src=x onerror="alert(1)">`
 
-func TestEveryPageRendersAndEscapesItsData(t *testing.T) {
+func TestConsole_EveryPageRendersAndEscapesItsData(t *testing.T) {
 	ctx := t.Context()
 	b := replicatest.New(t)
 	stages, err := relay.Parse([]byte(`{routers: {main: {routes: [{to: ['`+hostile+`']}]}}, schedules: {nightly: {cron: 0 3 * * *, queue: main}}}`), relay.ParseOptions{})
@@ -112,7 +112,7 @@ func TestEveryPageRendersAndEscapesItsData(t *testing.T) {
 	t.Run("M7 stored schedules", func(t *testing.T) { testStoredSchedules(t, b, rl) })
 }
 
-func TestSignInRedirectsOnlyToConsolePages(t *testing.T) {
+func TestConsole_SignInRedirectsOnlyToConsolePages(t *testing.T) {
 	for _, page := range []string{"/", "/dead-letters", "/queue?queue=a%2F..%2Fb"} {
 		require.Equal(t, page, localURL(page))
 	}
@@ -140,7 +140,7 @@ func TestFormatContent(t *testing.T) {
 	require.Contains(t, text(formatContent([]byte{0xff, 0})), "ff 00")
 }
 
-func TestSettingsSurviveTheForm(t *testing.T) {
+func TestConsole_SettingsSurviveTheForm(t *testing.T) {
 	want := options.Default().QueueDefaults
 	want.MaxLease, want.MaxClaimsPerSecond, want.DeadRetention = 25*time.Hour+time.Millisecond, 1e-5, 0
 	got := storage.QueueSettings{MaxInFlight: 7, DeadRetention: time.Hour}

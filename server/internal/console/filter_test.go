@@ -9,7 +9,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 )
 
-func TestEmptyConditionsAreRefused(t *testing.T) {
+func TestFilter_EmptyConditionsAreRefused(t *testing.T) {
 	for _, name := range filterParams() {
 		_, _, err := parseFilter(url.Values{name: {""}})
 		require.ErrorContains(t, err, name+": is empty")

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/diagnosis"
 )
 
-func TestOverviewListsAProblemOfAWholeReplicaOnce(t *testing.T) {
+func TestFindings_OverviewListsAProblemOfAWholeReplicaOnce(t *testing.T) {
 	reload := diagnosis.QueueFinding{Cause: api.CauseReloadFailed, Problem: true}
 	noWorkers := diagnosis.QueueFinding{Cause: api.CauseNoWorkers, Problem: true}
 	queues := []monitor.QueueSummary{

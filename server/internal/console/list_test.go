@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestSearchContinuesThroughEmptyPages(t *testing.T) {
+func TestList_SearchContinuesThroughEmptyPages(t *testing.T) {
 	var l messageList
 	require.NoError(t, l.fill(nil, func(p api.Page) ([]storage.Message, string, error) {
 		if len(p.Token) < 99 {
@@ -26,7 +26,7 @@ func TestSearchContinuesThroughEmptyPages(t *testing.T) {
 	require.Equal(t, messageList{Messages: make([]storage.Message, 1)}, l)
 }
 
-func TestSearchThatRunsOutOfTimeOffersToContinue(t *testing.T) {
+func TestList_SearchThatRunsOutOfTimeOffersToContinue(t *testing.T) {
 	expired := make(chan struct{})
 	close(expired)
 	var l messageList
@@ -44,7 +44,7 @@ func TestSearchThatRunsOutOfTimeOffersToContinue(t *testing.T) {
 	require.NotContains(t, string(page), "No messages")
 }
 
-func TestPreviewShowsOnlyText(t *testing.T) {
+func TestList_PreviewShowsOnlyText(t *testing.T) {
 	for payload, want := range map[string]string{
 		"":                             "",
 		"short":                        "short",
@@ -57,7 +57,7 @@ func TestPreviewShowsOnlyText(t *testing.T) {
 	}
 }
 
-func TestEstimatesAreMarked(t *testing.T) {
+func TestList_EstimatesAreMarked(t *testing.T) {
 	r := &request{
 		http:   httptest.NewRequestWithContext(t.Context(), "GET", "/messages?queue=q", nil),
 		caller: access.Caller{Principal: auth.Unrestricted("user")},
@@ -71,7 +71,7 @@ func TestEstimatesAreMarked(t *testing.T) {
 	require.Equal(t, "~10,000,012", countText(st, "ready", "running"))
 }
 
-func TestBacklogChartMarksEstimates(t *testing.T) {
+func TestList_BacklogChartMarksEstimates(t *testing.T) {
 	end := time.Now()
 	for want, tt := range map[string]struct {
 		peak int64

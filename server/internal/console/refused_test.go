@@ -22,7 +22,8 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-func TestE15RefusedMessagesAreShownToPermittedUsers(t *testing.T) {
+// Rules: E15
+func TestRefused_MessagesAreShownToPermittedUsers(t *testing.T) {
 	ctx, cfg, path := t.Context(), options.Default(), filepath.Join(t.TempDir(), "q.db")
 	store, err := sqlite.Open(ctx, sqlite.Config{Path: path})
 	require.NoError(t, err)

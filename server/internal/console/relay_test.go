@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/server/relay"
 )
 
-func TestA18RelayPageShowsADisabledStage(t *testing.T) {
+// Rules: A18
+func TestRelay_PageShowsADisabledStage(t *testing.T) {
 	ctx := t.Context()
 	b := replicatest.New(t)
 	_, err := b.CreateQueue(ctx, access.Caller{}, api.QueueSpec{Name: "nightly", Settings: api.Settings{CompletedRetention: new(10 * time.Minute)}})

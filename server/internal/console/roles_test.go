@@ -99,7 +99,8 @@ func (c *roleConsole) send(role auth.Role, method, path string, params ...any) (
 	return html.UnescapeString(w.Body.String()), string(after[len(before):])
 }
 
-func TestA5OperatorIsOfferedExactlyTheActionsThatWork(t *testing.T) {
+// Rules: A5
+func TestRoles_OperatorIsOfferedExactlyTheActionsThatWork(t *testing.T) {
 	c := newRoleConsole(t)
 	offered := func(role auth.Role) map[string]bool {
 		var all strings.Builder
@@ -151,7 +152,8 @@ func TestA5OperatorIsOfferedExactlyTheActionsThatWork(t *testing.T) {
 	}
 }
 
-func TestA9ConsoleAuditsContentAndEnqueues(t *testing.T) {
+// Rules: A9
+func TestRoles_ConsoleAuditsContentAndEnqueues(t *testing.T) {
 	c := newRoleConsole(t)
 	id := c.ids["completed"]
 	for _, r := range []struct {
@@ -177,7 +179,8 @@ func TestA9ConsoleAuditsContentAndEnqueues(t *testing.T) {
 	require.NotContains(t, audit, "secret")
 }
 
-func TestA9LiveUpdatesOfAListShareOneRecord(t *testing.T) {
+// Rules: A9
+func TestRoles_LiveUpdatesOfAListShareOneRecord(t *testing.T) {
 	c := newRoleConsole(t)
 	for _, r := range []struct {
 		params   []any
@@ -197,7 +200,7 @@ func TestA9LiveUpdatesOfAListShareOneRecord(t *testing.T) {
 	}
 }
 
-func TestSearchCoversPayloadsOnlyForAnAdmin(t *testing.T) {
+func TestRoles_SearchCoversPayloadsOnlyForAnAdmin(t *testing.T) {
 	c := newRoleConsole(t)
 	page, audit := c.send(auth.Admin, "GET", "/messages", "search", "SECRET")
 	require.Contains(t, page, c.ids["dead"])

@@ -69,7 +69,8 @@ func storedSessions(h *sessionReplica) []storage.Record {
 	return records
 }
 
-func TestA19SessionEndsAfterAnIdleHourOrTwelveHours(t *testing.T) {
+// Rules: A19
+func TestSession_EndsAfterAnIdleHourOrTwelveHours(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		idle, refreshed, used := signIn(a, "ann"), signIn(a, "ann"), signIn(a, "ann")
 		for elapsed := 20 * time.Minute; elapsed <= 13*time.Hour; elapsed += 20 * time.Minute {
@@ -83,7 +84,8 @@ func TestA19SessionEndsAfterAnIdleHourOrTwelveHours(t *testing.T) {
 	})
 }
 
-func TestA19OnlyAnActiveUserCausesWrites(t *testing.T) {
+// Rules: A19
+func TestSessions_OnlyAnActiveUserCausesWrites(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		id := signIn(a, "ann")
 		owner, secret, _ := strings.Cut(id, ".")
@@ -109,7 +111,8 @@ func TestA19OnlyAnActiveUserCausesWrites(t *testing.T) {
 	})
 }
 
-func TestA19ActivityDoesNotUndoASignOut(t *testing.T) {
+// Rules: A19
+func TestSessions_ActivityDoesNotUndoASignOut(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		id := signIn(a, "ann")
 		time.Sleep(sessionTouch)
@@ -119,7 +122,8 @@ func TestA19ActivityDoesNotUndoASignOut(t *testing.T) {
 	})
 }
 
-func TestA19PrincipalKeepsItsMostRecentlyUsedSessions(t *testing.T) {
+// Rules: A19
+func TestSessions_PrincipalKeepsItsMostRecentlyUsedSessions(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		other, used, unused := signIn(a, "bob"), signIn(a, "ann"), signIn(a, "ann")
 		for range maxSessionsPerPrincipal {
@@ -132,7 +136,8 @@ func TestA19PrincipalKeepsItsMostRecentlyUsedSessions(t *testing.T) {
 	})
 }
 
-func TestA19ExpiredSessionsAreDeleted(t *testing.T) {
+// Rules: A19
+func TestSessions_ExpiredSessionsAreDeleted(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		for i := range sessionsPerRead + 10 {
 			signIn(a, fmt.Sprint("user", i))
@@ -147,7 +152,8 @@ func TestA19ExpiredSessionsAreDeleted(t *testing.T) {
 	})
 }
 
-func TestA19ForgedSessionsOccupyFewDatabaseConnections(t *testing.T) {
+// Rules: A19
+func TestSessions_ForgedSessionsOccupyFewDatabaseConnections(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, _ *sessionReplica) {
 		a.Store.Inject(faults.GetRecords, faults.Fault{Hang: true})
 		var wg sync.WaitGroup

@@ -65,7 +65,7 @@ func (s flowScene) blockers(id string) []string {
 	return x.Blockers
 }
 
-func TestExplainFindsTheDeadMemberThatHoldsACallback(t *testing.T) {
+func TestBatches_ExplainFindsTheDeadMemberThatHoldsACallback(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		id := s.start("-it's", true)
 		f := s.findings()[0]
@@ -85,7 +85,7 @@ func TestExplainFindsTheDeadMemberThatHoldsACallback(t *testing.T) {
 	})
 }
 
-func TestDeadMemberDoesNotHoldACallbackThatAcceptsFailures(t *testing.T) {
+func TestBatches_DeadMemberDoesNotHoldACallbackThatAcceptsFailures(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		s.start("b", false)
 		s.start("b", false)
@@ -94,7 +94,7 @@ func TestDeadMemberDoesNotHoldACallbackThatAcceptsFailures(t *testing.T) {
 	})
 }
 
-func TestExplainSuggestsNoCommandThatWouldDecideForTheOwner(t *testing.T) {
+func TestBatches_ExplainSuggestsNoCommandThatWouldDecideForTheOwner(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		id := s.start("b", true)
 		member := s.enqueue(storage.NewMessage{Queue: "parts", Batch: storage.BatchRef{Queue: "q", Key: "b"}})
@@ -118,7 +118,7 @@ func nestedCallback(queue, awaited, home, joined string) storage.NewMessage {
 	return storage.NewMessage{Queue: queue, AfterBatch: awaited, Batch: storage.BatchRef{Queue: home, Key: joined}}
 }
 
-func TestExplainReportsCallbacksThatWaitForEachOther(t *testing.T) {
+func TestBatches_ExplainReportsCallbacksThatWaitForEachOther(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		s.enqueue(storage.NewMessage{Queue: "parts", Batch: storage.BatchRef{Queue: "q", Key: "a"}})
 		id := s.enqueue(nestedCallback("q", "a", "other", "b"))
@@ -140,7 +140,7 @@ func TestExplainReportsCallbacksThatWaitForEachOther(t *testing.T) {
 	})
 }
 
-func TestHeldCallbackIsFoundAmongHealthyOnesWithoutAsking(t *testing.T) {
+func TestBatches_HeldCallbackIsFoundAmongHealthyOnesWithoutAsking(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		for i := range 30 {
 			later := storage.NewMessage{Queue: "parts", Batch: storage.BatchRef{Queue: "q", Key: fmt.Sprint(i)}, Delay: 24 * time.Hour}
@@ -165,7 +165,7 @@ func TestHeldCallbackIsFoundAmongHealthyOnesWithoutAsking(t *testing.T) {
 	})
 }
 
-func TestExplainReportsMembersInTheIncomingTable(t *testing.T) {
+func TestBatches_ExplainReportsMembersInTheIncomingTable(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		id := s.start("b", false)
 		s.Store.Inject(faults.Ingest, faults.Fault{Err: storage.ErrLocked})
@@ -188,7 +188,7 @@ func TestExplainReportsMembersInTheIncomingTable(t *testing.T) {
 	})
 }
 
-func TestPausedGroupIsAProblemOnceAMessageWaits(t *testing.T) {
+func TestBatches_PausedGroupIsAProblemOnceAMessageWaits(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		paused := storage.NewGroupOverrides(map[string]storage.GroupLimit{"g": {Paused: true}})
 		_, err := s.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "q", Settings: api.Settings{GroupOverrides: &paused}})
@@ -205,7 +205,7 @@ func TestPausedGroupIsAProblemOnceAMessageWaits(t *testing.T) {
 	})
 }
 
-func TestExplainCountsNoGroupsInAQueueWithoutGroupLimits(t *testing.T) {
+func TestBatches_ExplainCountsNoGroupsInAQueueWithoutGroupLimits(t *testing.T) {
 	withFlow(t, func(t *testing.T, s flowScene) {
 		s.enqueue(storage.NewMessage{Queue: "q", GroupKey: "g", Delay: time.Hour})
 		require.Equal(t, api.CauseOnlyDelayed, s.findings()[0].Cause)

@@ -35,7 +35,8 @@ func requireDeadProblem(h *replicatest.Replica, want bool) string {
 	return requireProblem(h, api.CauseDeadLettersGrowing, want)
 }
 
-func TestM9OneBurstOfDeathsIsAProblemUntilItIsRepaired(t *testing.T) {
+// Rules: M9
+func TestDead_OneBurstOfDeathsIsAProblemUntilItIsRepaired(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := replicatest.VirtualStore(t)
@@ -57,7 +58,8 @@ func TestM9OneBurstOfDeathsIsAProblemUntilItIsRepaired(t *testing.T) {
 	})
 }
 
-func TestM9OccasionalOrOldDeadLettersAreNoProblem(t *testing.T) {
+// Rules: M9
+func TestDead_OccasionalOrOldDeadLettersAreNoProblem(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.Attach(t, replicatest.VirtualStore(t))

@@ -16,7 +16,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestM6ExplainQueue(t *testing.T) {
+// Rules: M6
+func TestExplainQueue(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		type settings = api.Settings
 		plain, keyed := storage.NewMessage{}, storage.NewMessage{OrderingKey: "k"}

@@ -43,7 +43,8 @@ func failingPeer() fault.Fault {
 	return fault.Fault{Cause: api.CauseDestinationFailing, Queue: "q", Subject: "peer", Description: "It fails.", Command: "fix", Grace: fault.UsualGrace}
 }
 
-func TestM10EveryReplicaNamesAFaultUntilItIsCleared(t *testing.T) {
+// Rules: M10
+func TestFaults_EveryReplicaNamesAFaultUntilItIsCleared(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Faults.Raise(failingPeer())
 		time.Sleep(5 * time.Minute)
@@ -70,7 +71,8 @@ func TestM10EveryReplicaNamesAFaultUntilItIsCleared(t *testing.T) {
 	})
 }
 
-func TestM10BlipIsNeitherReportedNorWritten(t *testing.T) {
+// Rules: M10
+func TestFaults_BlipIsNeitherReportedNorWritten(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		once := failingPeer()
 		once.Subject, once.Lasts = "once", time.Minute
@@ -85,7 +87,8 @@ func TestM10BlipIsNeitherReportedNorWritten(t *testing.T) {
 	})
 }
 
-func TestM10FaultsOfASilentReplicaEnd(t *testing.T) {
+// Rules: M10
+func TestFaults_OfASilentReplicaEnd(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Faults.Raise(failingPeer())
 		b.Faults.Raise(fault.Fault{Cause: api.CauseQueueFull, Queue: "q", Subject: "event", Lasts: 3 * time.Minute})
@@ -100,7 +103,8 @@ func TestM10FaultsOfASilentReplicaEnd(t *testing.T) {
 	})
 }
 
-func TestM10TenantSeesNoFaultOrConfigurationOfOthers(t *testing.T) {
+// Rules: M10
+func TestFaults_TenantSeesNoFaultOrConfigurationOfOthers(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Faults.Raise(fault.Fault{Cause: api.CauseDestinationFailing, Queue: "theirs", Subject: "theirs", Description: "Theirs fails."})
 		b.Faults.Raise(fault.Fault{Cause: api.CauseQueueFull, Subject: "file", Description: "The file is invalid.", Detail: "See theirs."})
@@ -120,7 +124,8 @@ func TestM10TenantSeesNoFaultOrConfigurationOfOthers(t *testing.T) {
 	})
 }
 
-func TestM10StoredScheduleThatCannotEnqueue(t *testing.T) {
+// Rules: M10
+func TestFaults_StoredScheduleThatCannotEnqueue(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.StoreSchedule(schedule.Spec{Queue: "q", Name: "s", Every: time.Minute})
 		outage := func(seconds int, replicas ...*replicatest.Replica) {
@@ -160,13 +165,15 @@ func TestM10StoredScheduleThatCannotEnqueue(t *testing.T) {
 	})
 }
 
-func TestM10QueueThatAStageCannotCreateIsExplained(t *testing.T) {
+// Rules: M10
+func TestFaults_QueueThatAStageCannotCreateIsExplained(t *testing.T) {
 	h := replicatest.New(t)
 	h.Faults.Raise(fault.Fault{Cause: api.CauseStageDisabled, Queue: "q", Subject: "source q"})
 	require.Equal(t, api.CauseStageDisabled, problemsOf(h, access.Caller{})[0].Cause)
 }
 
-func TestM10EndedFaultQuotesNoError(t *testing.T) {
+// Rules: M10
+func TestFaults_EndedFaultQuotesNoError(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Faults.Raise(fault.Fault{Cause: api.CauseDestinationFailing, Queue: "q", Subject: "peer", Description: "No user Ada.", Summary: "It failed."})
 		b.Faults.Clear(api.CauseDestinationFailing, "peer")

@@ -18,7 +18,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestGaugesNameTheLargestQueues(t *testing.T) {
+func TestGauges_NameTheLargestQueues(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 2 }, func(t *testing.T, h *replicatest.Replica) {
 		for i, name := range []string{"a", "b", "c", "d"} {
 			h.Fill(name, i+1)
@@ -47,7 +47,7 @@ func TestGaugesNameTheLargestQueues(t *testing.T) {
 	})
 }
 
-func TestGaugesDuringAnOutage(t *testing.T) {
+func TestGauges_DuringAnOutage(t *testing.T) {
 	for _, method := range []faults.Method{faults.ListQueues, faults.LiveStats} {
 		replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 			h.Fill("q", 1)
@@ -76,7 +76,7 @@ func (s hookedCounts) QueueStats(ctx context.Context, id int64, o storage.CountO
 	return s.Store.QueueStats(ctx, id, o)
 }
 
-func TestGaugesSkipAFailingQueue(t *testing.T) {
+func TestGauges_SkipAFailingQueue(t *testing.T) {
 	for _, failure := range []error{storage.ErrUnavailable, errors.New("corrupt index")} {
 		var bad atomic.Int64
 		fail := func(id int64) error {
@@ -97,7 +97,7 @@ func TestGaugesSkipAFailingQueue(t *testing.T) {
 	}
 }
 
-func TestGaugesLimitDatabaseLoad(t *testing.T) {
+func TestGauges_LimitDatabaseLoad(t *testing.T) {
 	const period, queues, took = 10 * time.Minute, 10, 200 * time.Millisecond
 	var counted atomic.Int64
 	delay := func(int64) error { //nolint:unparam // hookedCounts fixes the signature
@@ -115,7 +115,8 @@ func TestGaugesLimitDatabaseLoad(t *testing.T) {
 	})
 }
 
-func TestL4GaugesMarkEstimatesAndCoverEveryWait(t *testing.T) {
+// Rules: L4
+func TestGauges_MarkEstimatesAndCoverEveryWait(t *testing.T) {
 	store := &fixedCounts{}
 	wrap := func(c *options.Options) {
 		store.Store = c.Store
@@ -147,7 +148,8 @@ func TestL4GaugesMarkEstimatesAndCoverEveryWait(t *testing.T) {
 	})
 }
 
-func TestL4IdleQueuesDoNotDelayTheGaugesOfOthers(t *testing.T) {
+// Rules: L4
+func TestGauges_IdleQueuesDoNotDelayTheGaugesOfOthers(t *testing.T) {
 	const idle, took = 50, 200 * time.Millisecond // counting them all is due every 200 s
 	var counted atomic.Int64
 	delay := func(int64) error { //nolint:unparam // hookedCounts fixes the signature

@@ -59,7 +59,9 @@ func drain(h *replicatest.Replica) {
 }
 
 // The problem happens on replica b. Replica a is asked.
-func TestM9EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
+//
+// Rules: M9
+func TestHealth_EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 	t.Parallel()
 	const ok, retry, tick = storage.ActionComplete, storage.ActionRetry, 10 * time.Second
 	type diagnosisCase struct {
@@ -179,7 +181,8 @@ func TestM9EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 	}
 }
 
-func TestM9MessagesInALongBackoffAreFailing(t *testing.T) {
+// Rules: M9
+func TestHealth_MessagesInALongBackoffAreFailing(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		attempts(b, storage.ActionRetry, storage.ActionRetry)
 		time.Sleep(30 * time.Second)
@@ -212,7 +215,8 @@ func TestM9MessagesInALongBackoffAreFailing(t *testing.T) {
 	})
 }
 
-func TestM9OneFailedAttemptIsNotAFailureRate(t *testing.T) {
+// Rules: M9
+func TestHealth_OneFailedAttemptIsNotAFailureRate(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		attempts(b, storage.ActionRetry)
 		for _, wait := range []time.Duration{2 * time.Minute, history.RecentSpan} {
@@ -223,7 +227,8 @@ func TestM9OneFailedAttemptIsNotAFailureRate(t *testing.T) {
 	})
 }
 
-func TestM9UnreadableHistoryOrFaultsAreNotHealthy(t *testing.T) {
+// Rules: M9
+func TestHealth_UnreadableHistoryOrFaultsAreNotHealthy(t *testing.T) {
 	for _, method := range []faults.Method{faults.RecordVersions, faults.ListRecords} {
 		withFaultQueue(t, func(t *testing.T, a, _ *replicatest.Replica) {
 			a.Store.Inject(method, faults.Fault{Err: storage.ErrUnavailable})
@@ -239,7 +244,8 @@ func TestM9UnreadableHistoryOrFaultsAreNotHealthy(t *testing.T) {
 	}
 }
 
-func TestM9MetricNamesTheMostUrgentQueuesAndWritesNothing(t *testing.T) {
+// Rules: M9
+func TestHealth_MetricNamesTheMostUrgentQueuesAndWritesNothing(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 2 }, func(t *testing.T, h *replicatest.Replica) {
 		for _, name := range []string{"a", "b", "c"} {
 			h.Fill(name, 10)
@@ -277,7 +283,9 @@ func abandon(h *replicatest.Replica, n int) {
 }
 
 // A message that expires twice goes to the end of the queue, so it is claimed again much later.
-func TestM9CrashLoopBehindABacklog(t *testing.T) {
+//
+// Rules: M9
+func TestHealth_CrashLoopBehindABacklog(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Add(100)
 		for range 10 {
@@ -288,7 +296,8 @@ func TestM9CrashLoopBehindABacklog(t *testing.T) {
 	})
 }
 
-func TestM9OneCrashWithManyClaimsIsNoLoop(t *testing.T) {
+// Rules: M9
+func TestHealth_OneCrashWithManyClaimsIsNoLoop(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Add(10)
 		abandon(b, 10)
@@ -300,7 +309,8 @@ func TestM9OneCrashWithManyClaimsIsNoLoop(t *testing.T) {
 	})
 }
 
-func TestM9ScheduledMessagesAreNotRetries(t *testing.T) {
+// Rules: M9
+func TestHealth_ScheduledMessagesAreNotRetries(t *testing.T) {
 	for name, end := range map[string]func(*replicatest.Replica) error{
 		"completed": func(b *replicatest.Replica) error { return b.Apply(replicatest.Complete(b.Take())) },
 		"dead": func(b *replicatest.Replica) error {
@@ -324,7 +334,8 @@ func TestM9ScheduledMessagesAreNotRetries(t *testing.T) {
 	}
 }
 
-func TestM9ScheduledMessagesAreNoBacklog(t *testing.T) {
+// Rules: M9
+func TestHealth_ScheduledMessagesAreNoBacklog(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Add(1) // it waits, but it is not what grows
 		for range 8 {
@@ -335,7 +346,8 @@ func TestM9ScheduledMessagesAreNoBacklog(t *testing.T) {
 	})
 }
 
-func TestM9ScheduledMessagesDoNotChangeTheFailureRate(t *testing.T) {
+// Rules: M9
+func TestHealth_ScheduledMessagesDoNotChangeTheFailureRate(t *testing.T) {
 	for failed, delay := range map[int]time.Duration{1: 2 * time.Hour, 2: 30 * time.Minute} {
 		withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 			require.NoError(t, replicatest.ErrorOf(b.Enqueue(t.Context(), access.Caller{}, []storage.NewMessage{{Queue: "q", Delay: delay}})))

@@ -29,7 +29,8 @@ func recentTotal(h *replicatest.Replica) history.Point {
 	return recent.Queue(q.ID, 0).Total()
 }
 
-func TestM8HistorySumsTheReplicas(t *testing.T) {
+// Rules: M8
+func TestHistory_SumsTheReplicas(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(4)
 		b.Add(2)
@@ -59,7 +60,8 @@ func TestM8HistorySumsTheReplicas(t *testing.T) {
 	})
 }
 
-func TestM8StoppingReplicaWritesItsHistory(t *testing.T) {
+// Rules: M8
+func TestHistory_StoppingReplicaWritesItsHistory(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(3)
 		a.Drain()
@@ -70,7 +72,8 @@ func TestM8StoppingReplicaWritesItsHistory(t *testing.T) {
 	})
 }
 
-func TestM8RecreatedQueueHasNoHistory(t *testing.T) {
+// Rules: M8
+func TestHistory_RecreatedQueueHasNoHistory(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, _ *replicatest.Replica) {
 		a.Add(3)
 		a.FlushHistory(t.Context())
@@ -81,7 +84,8 @@ func TestM8RecreatedQueueHasNoHistory(t *testing.T) {
 	})
 }
 
-func TestM8HistoryNeedsTheObserverRole(t *testing.T) {
+// Rules: M8
+func TestHistory_NeedsTheObserverRole(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
 	p := auth.Unrestricted("tenant")
@@ -90,7 +94,8 @@ func TestM8HistoryNeedsTheObserverRole(t *testing.T) {
 	_ = replicatest.RequireReason(t, err, api.ReasonPermissionDenied)
 }
 
-func TestM8D18UnchangingBacklogIsChartedWithoutWrites(t *testing.T) {
+// Rules: M8, D18
+func TestHistory_UnchangingBacklogIsChartedWithoutWrites(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(3)
 		time.Sleep(2 * history.Step)
@@ -111,7 +116,8 @@ func TestM8D18UnchangingBacklogIsChartedWithoutWrites(t *testing.T) {
 	})
 }
 
-func TestM8NewBacklogIsNotChartedInThePast(t *testing.T) {
+// Rules: M8
+func TestHistory_NewBacklogIsNotChartedInThePast(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(3)
 		h, err := b.QueueHistory(t.Context(), access.Caller{}, "q", time.Hour)
@@ -120,7 +126,8 @@ func TestM8NewBacklogIsNotChartedInThePast(t *testing.T) {
 	})
 }
 
-func TestM8HistoryCountsClientTransactionsAndOperators(t *testing.T) {
+// Rules: M8
+func TestHistory_CountsClientTransactionsAndOperators(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("q", 0)
 		h.Commit("q", 5)
@@ -144,7 +151,8 @@ func TestM8HistoryCountsClientTransactionsAndOperators(t *testing.T) {
 	})
 }
 
-func TestM8DeletingMessagesErasesTheirErrors(t *testing.T) {
+// Rules: M8
+func TestHistory_DeletingMessagesErasesTheirErrors(t *testing.T) {
 	for name, remove := range map[string]func(*replicatest.Replica) error{
 		"purge": func(h *replicatest.Replica) error {
 			return replicatest.ErrorOf(h.Purge(h.T.Context(), access.Caller{}, admin.BulkRequest{Queue: "q", All: true}))

@@ -15,7 +15,9 @@ import (
 )
 
 // Just before a claim, a queue is below its limits. That must not hide why an old backlog waits.
-func TestM6BacklogDuringAClaim(t *testing.T) {
+//
+// Rules: M6
+func TestRules_BacklogDuringAClaim(t *testing.T) {
 	now := time.Unix(60, 0)
 	recent := history.Series{Start: time.Unix(0, 0), End: now, Step: history.Step, Points: slices.Repeat([]history.Point{{Claimed: 70}}, 4)}
 	for _, tc := range []struct {
@@ -44,7 +46,8 @@ func TestM6BacklogDuringAClaim(t *testing.T) {
 	}
 }
 
-func TestM6DrainingBurstIsNoProblem(t *testing.T) {
+// Rules: M6
+func TestRules_DrainingBurstIsNoProblem(t *testing.T) {
 	now := time.Unix(3600, 0)
 	for _, tc := range []struct {
 		name      string
@@ -76,7 +79,8 @@ func TestM6DrainingBurstIsNoProblem(t *testing.T) {
 	}
 }
 
-func TestM9RulesAdaptToTheTraffic(t *testing.T) {
+// Rules: M9
+func TestRules_AdaptToTheTraffic(t *testing.T) {
 	// Each character is 15 seconds of history.
 	points := map[rune]history.Point{
 		'.': {}, 'o': {Completed: 1}, 'O': {Completed: 100}, 'x': {Failed: 1}, 'X': {Failed: 100}, 'm': {Failed: 1, Completed: 1},
@@ -127,7 +131,8 @@ func TestM9RulesAdaptToTheTraffic(t *testing.T) {
 	}
 }
 
-func TestM9CountsSelectTheSuspects(t *testing.T) {
+// Rules: M9
+func TestRules_CountsSelectTheSuspects(t *testing.T) {
 	now := time.Now()
 	slow := now.Add(-20 * time.Second)
 	old := now.Add(-2 * time.Minute)

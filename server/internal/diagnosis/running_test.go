@@ -29,7 +29,7 @@ func (s *fixedCounts) QueueStats(context.Context, int64, storage.CountOptions) (
 	return s.stats, nil
 }
 
-func TestRunningMessagesOfALargeQueue(t *testing.T) { synctest.Test(t, testRunningMessages) }
+func TestRunning_MessagesOfALargeQueue(t *testing.T) { synctest.Test(t, testRunningMessages) }
 
 func testRunningMessages(t *testing.T) {
 	store := &fixedCounts{}

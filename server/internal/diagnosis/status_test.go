@@ -16,7 +16,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-func TestM7StatusCoversOnlyPermittedQueues(t *testing.T) {
+// Rules: M7
+func TestStatus_CoversOnlyPermittedQueues(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		h.Fill("mine", 1)
 		h.Fill("theirs", 10)
@@ -46,7 +47,7 @@ func TestM7StatusCoversOnlyPermittedQueues(t *testing.T) {
 	})
 }
 
-func TestSystemReportsFailingMaintenance(t *testing.T) {
+func TestStatus_SystemReportsFailingMaintenance(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		sweepFails := func() bool {
 			time.Sleep(time.Minute)

@@ -42,7 +42,8 @@ func leaveUnserved(h *replicatest.Replica, n int) {
 	time.Sleep(2 * diagnosis.NormalWait)
 }
 
-func TestM9PausedQueuesNeedNoSample(t *testing.T) {
+// Rules: M9
+func TestSuspects_PausedQueuesNeedNoSample(t *testing.T) {
 	const queues = diagnosis.MaxExamined + 1
 	withVirtualStore(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
 		leaveUnserved(h, queues)
@@ -54,7 +55,8 @@ func TestM9PausedQueuesNeedNoSample(t *testing.T) {
 	})
 }
 
-func TestM9ScheduledMessagesDoNotHoldUpAStuckQueue(t *testing.T) {
+// Rules: M9
+func TestSuspects_ScheduledMessagesDoNotHoldUpAStuckQueue(t *testing.T) {
 	withVirtualStore(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		createQueues(h, "scheduled", 3*diagnosis.MaxExamined, time.Hour)
 		leaveUnserved(h, 1)
@@ -68,7 +70,8 @@ func TestM9ScheduledMessagesDoNotHoldUpAStuckQueue(t *testing.T) {
 	})
 }
 
-func TestM9HealthyQueuesAreNotSampled(t *testing.T) {
+// Rules: M9
+func TestSuspects_HealthyQueuesAreNotSampled(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		require.NoError(t, replicatest.ErrorOf(b.Enqueue(t.Context(), access.Caller{}, []storage.NewMessage{{Queue: "scheduled", Delay: time.Hour}})))
 		for range 12 {
@@ -83,7 +86,8 @@ func TestM9HealthyQueuesAreNotSampled(t *testing.T) {
 	})
 }
 
-func TestM9SuspectsTakeTurns(t *testing.T) {
+// Rules: M9
+func TestSuspects_TakeTurns(t *testing.T) {
 	const queues = 2*diagnosis.MaxExamined + 1
 	withVirtualStore(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
 		leaveUnserved(h, queues)
@@ -104,7 +108,8 @@ func (s slowSamples) SampleQueue(ctx context.Context, p storage.SampleParams) (s
 	return s.Store.SampleQueue(ctx, p)
 }
 
-func TestM9SuspectsThatWaitTooLongAreNotHealthy(t *testing.T) {
+// Rules: M9
+func TestSuspects_ThatWaitTooLongAreNotHealthy(t *testing.T) {
 	configure := func(c *options.Options) {
 		c.Store = slowSamples{c.Store}
 		c.QueueLabels = 0
@@ -117,7 +122,8 @@ func TestM9SuspectsThatWaitTooLongAreNotHealthy(t *testing.T) {
 	})
 }
 
-func TestM9FailedSampleIsNotHealthy(t *testing.T) {
+// Rules: M9
+func TestSuspects_FailedSampleIsNotHealthy(t *testing.T) {
 	withVirtualStore(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		leaveUnserved(h, 1)
 		h.Store.Inject(faults.SampleQueue, faults.Fault{Err: errors.New("corrupt index")})

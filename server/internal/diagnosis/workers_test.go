@@ -55,7 +55,8 @@ func workerLines(h *replicatest.Replica, c access.Caller, queue string) (lines [
 	}
 }
 
-func TestM5ListsEveryKindOfWorker(t *testing.T) {
+// Rules: M5
+func TestWorkers_ListsEveryKindOfWorker(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(4)
 		a.Poll("q", "silent", 1)
@@ -93,7 +94,8 @@ func TestM5ListsEveryKindOfWorker(t *testing.T) {
 	})
 }
 
-func TestM5D18ReplicasReportOnlyOnRequest(t *testing.T) {
+// Rules: M5, D18
+func TestWorkers_ReplicasReportOnlyOnRequest(t *testing.T) {
 	need.Slow(t, "runs the maintenance jobs for over a minute of fake time")
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		subscribe(b, "w", 1)
@@ -113,7 +115,8 @@ func TestM5D18ReplicasReportOnlyOnRequest(t *testing.T) {
 	})
 }
 
-func TestM5WarnsAboutMissingReports(t *testing.T) {
+// Rules: M5
+func TestWorkers_WarnsAboutMissingReports(t *testing.T) {
 	need.Slow(t, "runs the maintenance jobs for over a minute of fake time")
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		subscribe(a, "local", 1)
@@ -135,7 +138,8 @@ func TestM5WarnsAboutMissingReports(t *testing.T) {
 	})
 }
 
-func TestM5PagesAndAuthorization(t *testing.T) {
+// Rules: M5
+func TestWorkers_PagesAndAuthorization(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		var want []string
 		for i := range diagnosis.WorkerPageQueues + 5 {
@@ -157,7 +161,8 @@ func TestM5PagesAndAuthorization(t *testing.T) {
 	})
 }
 
-func TestM5HostileWorkerIDs(t *testing.T) {
+// Rules: M5
+func TestWorkers_HostileWorkerIDs(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		for i := range 5100 {
 			id := fmt.Sprint(i, strings.Repeat("<", 250)) // JSON escapes "<" as six bytes

@@ -19,7 +19,7 @@ func (pipeListener) Accept() (net.Conn, error) {
 	return conn, nil
 }
 
-func TestEachConnectionHasItsOwnCaller(t *testing.T) {
+func TestCaller_EachConnectionHasItsOwnCaller(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer func() { _ = tcp.Close() }()

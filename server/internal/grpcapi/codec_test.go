@@ -90,7 +90,9 @@ func FuzzE13ScanMatchesReference(f *testing.F) {
 
 // The test inserts unknown and mistyped fields into every nested message, and then corrupts and
 // truncates the requests at random.
-func TestE13UnknownFieldsAreDetectedAtAnyDepth(t *testing.T) {
+//
+// Rules: E13
+func TestCodec_UnknownFieldsAreDetectedAtAnyDepth(t *testing.T) {
 	codec := newRequestCodec(api.FromPanic)
 	suspect := map[string][]byte{
 		"unknown varint field":            protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1),
@@ -131,7 +133,9 @@ func TestE13UnknownFieldsAreDetectedAtAnyDepth(t *testing.T) {
 }
 
 // Naming an unknown field visits every known one, so each kind of field in the API must be handled.
-func TestE13UnknownFieldIsNamedInEveryRequestType(t *testing.T) {
+//
+// Rules: E13
+func TestCodec_UnknownFieldIsNamedInEveryRequestType(t *testing.T) {
 	codec := newRequestCodec(api.FromPanic)
 	for _, service := range services() {
 		for i := range service.Methods().Len() {
@@ -172,7 +176,7 @@ func populate(m protoreflect.Message) {
 	}
 }
 
-func TestPanicWhileDecodingFailsOnlyTheRequest(t *testing.T) {
+func TestCodec_PanicWhileDecodingFailsOnlyTheRequest(t *testing.T) {
 	message := &queueboxv1.EnqueueRequest{Attributes: map[string]string{"a": "1", "b": "2"}}
 	data, err := proto.Marshal(&queueboxv1.BatchEnqueueRequest{
 		Requests: slices.Repeat([]*queueboxv1.EnqueueRequest{message}, api.MaxBatchItems), // above freeItems
@@ -188,7 +192,7 @@ func TestPanicWhileDecodingFailsOnlyTheRequest(t *testing.T) {
 	require.ErrorAs(t, target.err, &recovered)
 }
 
-func TestScanDoesNotAllocate(t *testing.T) {
+func TestCodec_ScanDoesNotAllocate(t *testing.T) {
 	plans := newRequestCodec(api.FromPanic).plans
 	for _, msg := range decodable() {
 		data, err := proto.Marshal(msg)

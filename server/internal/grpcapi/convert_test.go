@@ -20,7 +20,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestWireBytesBoundsEncodedSize(t *testing.T) {
+func TestConvert_WireBytesBoundsEncodedSize(t *testing.T) {
 	req := &queueboxv1.EnqueueRequest{Queue: "q", Payload: make([]byte, 1000), Attributes: map[string]string{"": "", "k": "v"}}
 	m := storage.Message{
 		Ref: storage.Ref{QueueID: 1<<31 - 1, Position: 1<<63 - 1}, Payload: req.GetPayload(), PayloadBytes: 1000, Attributes: req.GetAttributes(),
@@ -41,7 +41,7 @@ func TestWireBytesBoundsEncodedSize(t *testing.T) {
 	require.LessOrEqual(t, int64(proto.Size(&queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{full}})), ms[0].WireBytes)
 }
 
-func TestConversionsKeepInvalidValuesInvalid(t *testing.T) {
+func TestConvert_ConversionsKeepInvalidValuesInvalid(t *testing.T) {
 	require.Greater(t, fromMillis(1<<62), 100*365*24*time.Hour)
 	require.Negative(t, fromMillis(math.MinInt64))
 	require.NotEqual(t, storage.OrderingSkipDead, fromEnum[storage.OrderingMode](queueboxv1.OrderingMode(1<<16+1)))
@@ -49,7 +49,7 @@ func TestConversionsKeepInvalidValuesInvalid(t *testing.T) {
 }
 
 // Changing these options would break generated code. buf.yaml explains why buf does not check them.
-func TestProtoFileOptions(t *testing.T) {
+func TestConvert_ProtoFileOptions(t *testing.T) {
 	require.Positive(t, protoregistry.GlobalFiles.NumFilesByPackage("queuebox.v1"))
 	protoregistry.GlobalFiles.RangeFilesByPackage("queuebox.v1", func(file protoreflect.FileDescriptor) bool {
 		options := protodesc.ToFileDescriptorProto(file).GetOptions()
@@ -61,7 +61,7 @@ func TestProtoFileOptions(t *testing.T) {
 }
 
 // The names are the labels of queuebox_problem.
-func TestCausesHaveTheNamesOfTheAPI(t *testing.T) {
+func TestConvert_CausesHaveTheNamesOfTheAPI(t *testing.T) {
 	for number, name := range queueboxv1.QueueCause_name {
 		require.Equal(t, name, "QUEUE_CAUSE_"+strings.ToUpper(api.QueueCause(number).String()))
 	}

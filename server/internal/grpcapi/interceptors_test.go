@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestInterceptorTableIsTheSameForBothChains(t *testing.T) {
+func TestInterceptor_TableIsTheSameForBothChains(t *testing.T) {
 	table := interceptors(callLog{}, grpcprom.NewServerMetrics(), &errorMapper{}, nil)
 	var names []string
 	for _, i := range table {

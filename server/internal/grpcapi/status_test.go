@@ -23,7 +23,7 @@ import (
 
 // The gRPC status code of each error reason must match the one documented in message.proto and
 // docs/reference/errors.md.
-func TestEveryReasonIsDocumented(t *testing.T) {
+func TestStatus_EveryReasonIsDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/errors.md")
 	require.NoError(t, err)
 	rows := map[string]string{}
@@ -51,7 +51,7 @@ func upperSnake(c codes.Code) string {
 	return strings.ToUpper(regexp.MustCompile(`([a-z])([A-Z])`).ReplaceAllString(c.String(), "${1}_${2}"))
 }
 
-func TestStorageErrorsAreMapped(t *testing.T) {
+func TestStatus_StorageErrorsAreMapped(t *testing.T) {
 	m := &errorMapper{log: slog.New(slog.DiscardHandler), newID: func() string { return "id-1" }}
 	for _, tc := range []struct {
 		err    error
@@ -88,7 +88,7 @@ func TestStorageErrorsAreMapped(t *testing.T) {
 	}
 }
 
-func TestContextErrorTakesPrecedence(t *testing.T) {
+func TestStatus_ContextErrorTakesPrecedence(t *testing.T) {
 	m := &errorMapper{log: slog.New(slog.DiscardHandler), newID: randomID}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -77,7 +77,8 @@ func (in *limitedInbox) requireClosed(c net.Conn) {
 	require.NotErrorIs(in.t, err, os.ErrDeadlineExceeded)
 }
 
-func TestIN1SlowSendersDoNotBlockOthers(t *testing.T) {
+// Rules: IN1
+func TestInbox_SlowSendersDoNotBlockOthers(t *testing.T) {
 	for name, in := range map[string]*limitedInbox{"connections": newLimitedInbox(t, 2, 1000), "bytes": newLimitedInbox(t, 100, 150)} {
 		t.Log("limit on", name)
 		oldest, slow := in.send(in.dial(), "/", 61), in.send(in.dial(), "/", 61)
@@ -92,7 +93,8 @@ func TestIN1SlowSendersDoNotBlockOthers(t *testing.T) {
 	}
 }
 
-func TestIN1LimitsSpareCompleteRequests(t *testing.T) {
+// Rules: IN1
+func TestInbox_LimitsSpareCompleteRequests(t *testing.T) {
 	for name, in := range map[string]*limitedInbox{"connections": newLimitedInbox(t, 1, 1000), "bytes": newLimitedInbox(t, 100, 100)} {
 		held := in.send(in.dial(), "/hold", 60)
 		<-in.progress
@@ -106,7 +108,8 @@ func TestIN1LimitsSpareCompleteRequests(t *testing.T) {
 	}
 }
 
-func TestIN1FloodedSourceDoesNotDisplaceAnother(t *testing.T) {
+// Rules: IN1
+func TestInbox_FloodedSourceDoesNotDisplaceAnother(t *testing.T) {
 	for limit, in := range map[string]*limitedInbox{"connections": newLimitedInbox(t, 3, 1000), "buffer_bytes": newLimitedInbox(t, 100, 200)} {
 		oldest := in.send(in.dial(), "/other", 61)
 		for range 3 {
@@ -119,7 +122,8 @@ func TestIN1FloodedSourceDoesNotDisplaceAnother(t *testing.T) {
 	}
 }
 
-func TestA14OnlyLoopbackListenersCheckTheHost(t *testing.T) {
+// Rules: A14
+func TestInbox_OnlyLoopbackListenersCheckTheHost(t *testing.T) {
 	var log strings.Builder
 	inbox := NewInbox(nil, nil, Config{Hosts: []string{"hooks.example"}, Authenticator: &authn.Authenticator{}, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	for _, tt := range []struct {

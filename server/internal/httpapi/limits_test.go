@@ -44,7 +44,8 @@ func begin(t *testing.T, l *limiter, p *auth.Principal) context.Context {
 	return ctx
 }
 
-func TestA11LargeBodiesWaitForMemory(t *testing.T) {
+// Rules: A11
+func TestLimits_LargeBodiesWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 1 << 20
 		l, _ := testLimiter(2 * size)
@@ -74,7 +75,8 @@ func TestA11LargeBodiesWaitForMemory(t *testing.T) {
 	})
 }
 
-func TestA15StalledBodiesHoldOnlyTheirShare(t *testing.T) {
+// Rules: A15
+func TestLimits_StalledBodiesHoldOnlyTheirShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const largest = 3 << 20
 		l, refused := testLimiter(8 << 20)
@@ -96,7 +98,8 @@ func TestA15StalledBodiesHoldOnlyTheirShare(t *testing.T) {
 	})
 }
 
-func TestA11LongListsWaitForMemory(t *testing.T) {
+// Rules: A11
+func TestLimits_LongListsWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		items := grpcapi.NewResource("items", scan.MaxElements, make(refusals, 1))
 		release, err := items.Acquire(t.Context(), nil, "", 1e9)
@@ -109,7 +112,8 @@ func TestA11LongListsWaitForMemory(t *testing.T) {
 	})
 }
 
-func TestA11UnsentResponsesCloseTheSlowestConnection(t *testing.T) {
+// Rules: A11
+func TestLimits_UnsentResponsesCloseTheSlowestConnection(t *testing.T) {
 	const size = 1 << 20
 	l, _ := testLimiter(2 * size)
 	send := func() (c *conn, done func()) {

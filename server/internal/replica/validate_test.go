@@ -19,7 +19,9 @@ func (smallPayloadStore) Capabilities() storage.Capabilities {
 }
 
 // A replica must not start with a payload limit that its database cannot store.
-func TestC13PayloadLimitBeyondTheDatabase(t *testing.T) {
+//
+// Rules: C13
+func TestValidate_PayloadLimitBeyondTheDatabase(t *testing.T) {
 	cfg := options.Default()
 	cfg.Store, cfg.Logger, cfg.Registry = smallPayloadStore{}, slog.New(slog.DiscardHandler), prometheus.NewRegistry()
 	require.NoError(t, validate(&cfg))

@@ -90,7 +90,8 @@ func (o *owned) reported(cause api.QueueCause) (text string) {
 	return text
 }
 
-func TestSC11SuspendedTicksFollowTheMissedOption(t *testing.T) {
+// Rules: SC11
+func TestOwner_SuspendedTicksFollowTheMissedOption(t *testing.T) {
 	for name, resume := range map[string]func(*owned, schedule.Spec){
 		"ann": func(o *owned, _ schedule.Spec) { o.grant("ann", "admin:*") },
 		"bob": func(o *owned, spec schedule.Spec) { o.put(o.grant("bob", "producer:q"), spec) },
@@ -127,7 +128,8 @@ func TestSC11SuspendedTicksFollowTheMissedOption(t *testing.T) {
 	}
 }
 
-func TestSC11SuspensionIsReportedBeforeATickUntilTheRepair(t *testing.T) {
+// Rules: SC11
+func TestOwner_SuspensionIsReportedBeforeATickUntilTheRepair(t *testing.T) {
 	each := func(change func(o *owned, name string) error) func(*owned) {
 		return func(o *owned) {
 			for i := range 20 {
@@ -165,7 +167,8 @@ func TestSC11SuspensionIsReportedBeforeATickUntilTheRepair(t *testing.T) {
 	}
 }
 
-func TestSC11ReplicasWithDifferentAuthFilesLoseNoTick(t *testing.T) {
+// Rules: SC11
+func TestOwner_ReplicasWithDifferentAuthFilesLoseNoTick(t *testing.T) {
 	withOwner(t, func(t *testing.T, o *owned) {
 		o.fileB.grant(o.b, "ann")
 		o.put(o.ann, everySeconds(10))
@@ -183,7 +186,8 @@ func TestSC11ReplicasWithDifferentAuthFilesLoseNoTick(t *testing.T) {
 	})
 }
 
-func TestSC11TickThatASuspensionOutlastsIsReportedAsMissed(t *testing.T) {
+// Rules: SC11
+func TestOwner_TickThatASuspensionOutlastsIsReportedAsMissed(t *testing.T) {
 	withOwner(t, func(t *testing.T, o *owned) {
 		o.put(o.ann, schedule.Spec{Queue: "q", Name: "s", Cron: "1 * * * *", CatchUp: time.Minute})
 		replicatest.Pass(10)
@@ -197,7 +201,8 @@ func TestSC11TickThatASuspensionOutlastsIsReportedAsMissed(t *testing.T) {
 	})
 }
 
-func TestSC11OnlyStoringChangesTheOwner(t *testing.T) {
+// Rules: SC11
+func TestOwner_OnlyStoringChangesTheOwner(t *testing.T) {
 	withOwner(t, func(t *testing.T, o *owned) {
 		o.put(o.ann, everySeconds(10))
 		o.grant("ann")
@@ -212,7 +217,8 @@ func TestSC11OnlyStoringChangesTheOwner(t *testing.T) {
 	})
 }
 
-func TestSC11ScheduleThatNoEntryAuthorizedKeepsRunning(t *testing.T) {
+// Rules: SC11
+func TestOwner_ScheduleThatNoEntryAuthorizedKeepsRunning(t *testing.T) {
 	for _, p := range []*auth.Principal{nil, auth.Unrestricted("(embedded)")} {
 		withOwner(t, func(t *testing.T, o *owned) {
 			o.put(access.Caller{Principal: p}, everySeconds(10))

@@ -16,7 +16,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestM10FloodOfFaultsHidesNoOthers(t *testing.T) {
+// Rules: M10
+func TestReport_FloodOfFaultsHidesNoOthers(t *testing.T) {
 	for name, queues := range map[string]int{"one queue": 1, "many queues": 1100} {
 		t.Run(name, func(t *testing.T) {
 			replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {

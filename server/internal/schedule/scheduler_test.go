@@ -54,7 +54,8 @@ func ticks(h *replicatest.Replica) string {
 	return strings.Join(got, " ")
 }
 
-func TestSC6EveryReplicaRunsStoredSchedules(t *testing.T) {
+// Rules: SC6
+func TestScheduler_EveryReplicaRunsStoredSchedules(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		replicatest.Pass(1)
 		const n = 80 // more than one queue may enqueue at once
@@ -75,7 +76,8 @@ func TestSC6EveryReplicaRunsStoredSchedules(t *testing.T) {
 	})
 }
 
-func TestSC7ChangesNeitherRepeatNorInventTicks(t *testing.T) {
+// Rules: SC7
+func TestScheduler_ChangesNeitherRepeatNorInventTicks(t *testing.T) {
 	remove := func(h *replicatest.Replica) {
 		_, err := h.DeleteSchedule(h.T.Context(), access.Caller{}, "q", "s")
 		require.NoError(h.T, err)
@@ -121,7 +123,8 @@ func TestSC7ChangesNeitherRepeatNorInventTicks(t *testing.T) {
 	}
 }
 
-func TestSC7UnchangedTimingKeepsDueTicks(t *testing.T) {
+// Rules: SC7
+func TestScheduler_UnchangedTimingKeepsDueTicks(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		for _, h := range []*replicatest.Replica{a, b} {
 			h.Store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
@@ -140,7 +143,8 @@ func TestSC7UnchangedTimingKeepsDueTicks(t *testing.T) {
 	})
 }
 
-func TestSC8DeletingAQueueDeletesItsSchedules(t *testing.T) {
+// Rules: SC8
+func TestScheduler_DeletingAQueueDeletesItsSchedules(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.StoreSchedule(everySeconds(10))
 		replicatest.Pass(9)
@@ -161,7 +165,8 @@ func TestSC8DeletingAQueueDeletesItsSchedules(t *testing.T) {
 	})
 }
 
-func TestSC9AFailingScheduleIsReportedAndDelaysNoOther(t *testing.T) {
+// Rules: SC9
+func TestScheduler_AFailingScheduleIsReportedAndDelaysNoOther(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		retain := func(d time.Duration) {
 			// UpdateQueue would refuse, unless it raced with PutSchedule.
@@ -190,7 +195,8 @@ func TestSC9AFailingScheduleIsReportedAndDelaysNoOther(t *testing.T) {
 	})
 }
 
-func TestSC10RunAndPreview(t *testing.T) {
+// Rules: SC10
+func TestScheduler_RunAndPreview(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.StoreSchedule(everySeconds(10))
 		pauseSchedule(a, true)
@@ -215,7 +221,8 @@ func TestSC10RunAndPreview(t *testing.T) {
 	})
 }
 
-func TestSC5GroupCombinesWithAnyOverlap(t *testing.T) {
+// Rules: SC5
+func TestScheduler_GroupCombinesWithAnyOverlap(t *testing.T) {
 	h := replicatest.New(t)
 	for _, overlap := range []string{"allow", "wait", "skip"} {
 		spec := everySeconds(3600)
@@ -228,7 +235,8 @@ func TestSC5GroupCombinesWithAnyOverlap(t *testing.T) {
 	}
 }
 
-func TestSC6InvalidSchedulesStoreNothing(t *testing.T) {
+// Rules: SC6
+func TestScheduler_InvalidSchedulesStoreNothing(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.MaxSchedules = 1 })
 	for field, change := range map[string]func(*schedule.Spec){
 		"name":                func(s *schedule.Spec) { s.Name = strings.Repeat("n", 201) },
@@ -254,7 +262,8 @@ func TestSC6InvalidSchedulesStoreNothing(t *testing.T) {
 	_ = replicatest.RequireReason(t, err, api.ReasonScheduleLimit)
 }
 
-func TestSC6ListsFileAndStoredSchedules(t *testing.T) {
+// Rules: SC6
+func TestScheduler_ListsFileAndStoredSchedules(t *testing.T) {
 	h := replicatest.New(t)
 	spec := schedule.Spec{Queue: "mine", Name: "file", Cron: "@yearly", CatchUp: time.Minute, Missed: "all", Overlap: "allow", Payload: []byte("secret")}
 	file, problem := schedule.ReadOnly(spec)
@@ -286,7 +295,8 @@ func TestSC6ListsFileAndStoredSchedules(t *testing.T) {
 	require.Equal(t, "secret", string(got.Payload))
 }
 
-func TestA17TicksUseTheQuotaOfTheSchedulesOwner(t *testing.T) {
+// Rules: A17
+func TestScheduler_TicksUseTheQuotaOfTheSchedulesOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		var file authFile
@@ -311,7 +321,8 @@ func TestA17TicksUseTheQuotaOfTheSchedulesOwner(t *testing.T) {
 	})
 }
 
-func TestSC7NextRunFollowsTheWrite(t *testing.T) {
+// Rules: SC7
+func TestScheduler_NextRunFollowsTheWrite(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, _ *replicatest.Replica) {
 		a.Add(1)
 		replicatest.Pass(10)

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSC4CronTicks(t *testing.T) {
+// Rules: SC4
+func TestTicks_CronTicks(t *testing.T) {
 	const layout = "2006-01-02T15:04Z07:00"
 	// The first time of each case is the starting point, and the others are consecutive ticks.
 	for name, c := range map[string]struct{ cron, zone, times string }{
@@ -45,7 +46,7 @@ func TestSC4CronTicks(t *testing.T) {
 	}
 }
 
-func TestCronExtensionsAreRefusedWithAdvice(t *testing.T) {
+func TestTicks_CronExtensionsAreRefusedWithAdvice(t *testing.T) {
 	for _, expression := range []string{"0 0 L * *", "0 0 l-2 * *", "0 0 15W * *", "0 0 LW * *", "0 0 * * 5L", "0 0 * * FRI#3", "H * * * *"} {
 		_, err := cronTicks(expression, time.UTC)
 		require.ErrorContains(t, err, "let the worker skip the others", expression)

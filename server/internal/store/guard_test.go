@@ -17,7 +17,9 @@ import (
 )
 
 // The schema check must also work between readiness probes, and in a program that never calls Ready.
-func TestD7GateFollowsFailedCalls(t *testing.T) {
+//
+// Rules: D7
+func TestGuard_GateFollowsFailedCalls(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	inner, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 	require.NoError(t, err)
@@ -47,7 +49,9 @@ func TestD7GateFollowsFailedCalls(t *testing.T) {
 }
 
 // Unclaim must get ahead of claims and sweeps, which would act on its expired leases.
-func TestC20ClaimsAndSweepsWaitForConfirmedCommits(t *testing.T) {
+//
+// Rules: C20
+func TestGuard_ClaimsAndSweepsWaitForConfirmedCommits(t *testing.T) {
 	inner, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, inner.Close()) }()

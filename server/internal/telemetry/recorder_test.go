@@ -13,7 +13,9 @@ import (
 
 // A count that starts during a lookup already includes the ingested messages. Adding them to the
 // estimate afterward would count them twice, and max_messages would refuse messages that fit.
-func TestL3IngestResizesQueuesBeforeAnyLookup(t *testing.T) {
+//
+// Rules: L3
+func TestRecorder_IngestResizesQueuesBeforeAnyLookup(t *testing.T) {
 	sizes := map[int64]int64{}
 	want := map[int64]int64{1: 2, 2: 1}
 	r := NewRecorder(RecorderConfig{

@@ -10,13 +10,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestUnsampledNewTraceIsNotStored(t *testing.T) {
+func TestTracing_UnsampledNewTraceIsNotStored(t *testing.T) {
 	unsampled := NewTracer(sdktrace.NewTracerProvider(sdktrace.WithSampler(sdktrace.NeverSample())), "")
 	ms, _ := unsampled.StartEnqueue(t.Context(), []storage.NewMessage{{Queue: "q"}})
 	require.Empty(t, ms[0].Metadata)
 }
 
-func TestDisabledTracingAllocatesNothing(t *testing.T) {
+func TestTracing_DisabledTracingAllocatesNothing(t *testing.T) {
 	off, ms := NewTracer(nil, ""), make([]storage.NewMessage, 1)
 	claimed := []storage.Claimed{{Message: storage.Message{Metadata: storage.Metadata{traceParent: "p"}}}}
 	require.Zero(t, testing.AllocsPerRun(1000, func() {

@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/server/relay/amqp"
 )
 
-func TestRL1InvalidOptionsNameTheirPath(t *testing.T) {
+// Rules: RL1
+func TestAMQP_InvalidOptionsNameTheirPath(t *testing.T) {
 	t.Parallel()
 	const secret = "hunter2"
 	for _, c := range []struct{ section, options, want string }{

@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRL2RL3Payload(t *testing.T) {
+// Rules: RL2, RL3
+func TestExpr_Payload(t *testing.T) {
 	const numbers = `[12345678,9007199254740993,-9223372036854775808,18446744073709551615,1.5,null,{"a":"<é>","b":true}]`
 	list := "[" + strings.Repeat("1,", 999) + "1]"
 	env := NewEnv(true)
@@ -49,7 +50,8 @@ func TestRL2RL3Payload(t *testing.T) {
 	}
 }
 
-func TestRL3Template(t *testing.T) {
+// Rules: RL3
+func TestExpr_Template(t *testing.T) {
 	template, err := NewEnv(false).Template("a/{{ body }}/{{topic}}.")
 	require.NoError(t, err)
 	prefix, constant := template.Prefix()
@@ -76,19 +78,21 @@ func TestRL3Template(t *testing.T) {
 	}
 }
 
-func TestRL2ConditionMustBeBoolean(t *testing.T) {
+// Rules: RL2
+func TestExpr_ConditionMustBeBoolean(t *testing.T) {
 	x, err := NewEnv(false).Compile("body", Condition)
 	require.NoError(t, err)
 	_, err = x.Bool(&Input{Raw: []byte(`"true"`)})
 	require.ErrorContains(t, err, "has type string; want a boolean")
 }
 
-func TestUnquotedTextHasAHint(t *testing.T) {
+func TestExpr_UnquotedTextHasAHint(t *testing.T) {
 	_, err := NewEnv(false).Compile("order.paid", Text)
 	require.ErrorContains(t, err, `write constant text as '"TEXT"'`)
 }
 
-func TestA12EvaluationErrorsQuoteNoValue(t *testing.T) {
+// Rules: A12
+func TestExpr_EvaluationErrorsQuoteNoValue(t *testing.T) {
 	for source, want := range map[string]string{
 		`timestamp(body.v)`:                        "invalid RFC 3339 timestamp (line 1, column 10)",
 		`body.total`:                               "no such key: total",
@@ -113,7 +117,8 @@ func TestA12EvaluationErrorsQuoteNoValue(t *testing.T) {
 	}
 }
 
-func TestRL1YAMLFunctionsAreRefusedAtStartup(t *testing.T) {
+// Rules: RL1
+func TestExpr_YAMLFunctionsAreRefusedAtStartup(t *testing.T) {
 	for _, source := range []string{`yaml.encode(body)`, `yaml.parse(topic)`} {
 		_, err := NewEnv(false).Compile(source, Any)
 		require.ErrorContains(t, err, "not available")

@@ -6,7 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestIN10BodyHoldsTheFieldsOfAForm(t *testing.T) {
+// Rules: IN10
+func TestForm_BodyHoldsTheFieldsOfAForm(t *testing.T) {
 	x, err := NewEnv(false).Compile("body", Any)
 	require.NoError(t, err)
 	for payload, want := range map[string]string{
@@ -29,7 +30,7 @@ func TestIN10BodyHoldsTheFieldsOfAForm(t *testing.T) {
 	require.ErrorContains(t, err, "not valid JSON or a form")
 }
 
-func TestFieldIsEmptyUnlessThePathLeadsToAString(t *testing.T) {
+func TestForm_FieldIsEmptyUnlessThePathLeadsToAString(t *testing.T) {
 	in := &Input{Raw: []byte(`{"a": [{"b": "c"}], "n": 1}`)}
 	require.Equal(t, "c", in.Field("a", 0, "b"))
 	for _, path := range [][]any{{"a"}, {"n"}, {"x", "y"}, {"a", 1}, {"a", "b"}, {0}, {"a", 0, "b", "c"}} {

@@ -19,7 +19,8 @@ func evaluate(t *testing.T, source string, in *Input) (string, error) {
 	return string(data), err
 }
 
-func TestRL3UntouchedValuesKeepTheirText(t *testing.T) {
+// Rules: RL3
+func TestSent_UntouchedValuesKeepTheirText(t *testing.T) {
 	for _, value := range []string{
 		`12345678901234567.89`, `10.00`, `1e400`, `1E-400`, `123456789012345678901234567890`, `-0`, `-0.0`, `null`, `true`,
 		`"\u00e9\/<\u2028"`, `"\ud83d"`, "\"\xe9\"", `{"z":1.0,"a":[2.50,null],"z":3}`, `[1.10]`,
@@ -42,7 +43,8 @@ func TestRL3UntouchedValuesKeepTheirText(t *testing.T) {
 	}
 }
 
-func TestRL3FunctionsComputeWithValuesFromThePayload(t *testing.T) {
+// Rules: RL3
+func TestSent_FunctionsComputeWithValuesFromThePayload(t *testing.T) {
 	const payload = `{"d": 10.50, "i": 1, "z": 0.0, "s": "a\u0062", "l": [1.50, "x"], "t": ["a", "b"], "o": {"ab": 2.0}, "n": null, "b": true, "m": [{"k": [1]}]}`
 	for _, source := range []string{
 		`body.d == 10.5 && 10.5 == body.d && 11 > body.d && body.d > body.i && -body.d < 0.0`,
@@ -64,7 +66,8 @@ func TestRL3FunctionsComputeWithValuesFromThePayload(t *testing.T) {
 	}
 }
 
-func TestRL3AComputedDecimalIsNotAKey(t *testing.T) {
+// Rules: RL3
+func TestSent_AComputedDecimalIsNotAKey(t *testing.T) {
 	x, err := NewEnv(false).Compile("body + body", Text)
 	require.NoError(t, err)
 	_, err = x.Text(&Input{Raw: []byte("1.5")}, "")
@@ -79,7 +82,8 @@ func compressed[W io.WriteCloser](newWriter func(io.Writer) W, text string) stri
 	return out.String()
 }
 
-func TestRL9ExpressionsReadACompressedPayload(t *testing.T) {
+// Rules: RL9
+func TestSent_ExpressionsReadACompressedPayload(t *testing.T) {
 	zipped := compressed(gzip.NewWriter, "[7]")
 	for _, tt := range []struct {
 		encoding, payload string
@@ -109,7 +113,8 @@ func TestRL9ExpressionsReadACompressedPayload(t *testing.T) {
 	}
 }
 
-func TestRL9ALargeDecompressedPayloadIsNotRetained(t *testing.T) {
+// Rules: RL9
+func TestSent_ALargeDecompressedPayloadIsNotRetained(t *testing.T) {
 	payload := compressed(gzip.NewWriter, "[7]"+strings.Repeat(" ", 2<<20))
 	in := &Input{Raw: []byte(payload), Attributes: map[string]string{"content-encoding": "gzip"}}
 	for range 2 {

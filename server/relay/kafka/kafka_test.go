@@ -11,7 +11,8 @@ import (
 
 // The tests that need a broker are in test/relay.
 
-func TestRL1ErrorsNameTheOption(t *testing.T) {
+// Rules: RL1
+func TestKafka_ErrorsNameTheOption(t *testing.T) {
 	for _, c := range []struct{ section, options, want string }{
 		{"destinations", `topic: t`, "brokers: is required"},
 		{"destinations", `brokers: [k], topic: t`, "brokers[0]: want HOST:PORT"},

@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestM10DeletingAStoredMessageIsNoLoss(t *testing.T) {
+// Rules: M10
+func TestReading_DeletingAStoredMessageIsNoLoss(t *testing.T) {
 	stopped := func(state jetstream.StreamState) reading {
 		return reading{
 			stream: &jetstream.StreamInfo{State: state},
@@ -27,7 +28,9 @@ func TestM10DeletingAStoredMessageIsNoLoss(t *testing.T) {
 }
 
 // There, each acknowledgement can move the stream's start past the consumer.
-func TestM10BatchesOfAWorkQueueAreNotChecked(t *testing.T) {
+//
+// Rules: M10
+func TestReading_BatchesOfAWorkQueueAreNotChecked(t *testing.T) {
 	for retention, want := range map[jetstream.RetentionPolicy]bool{
 		jetstream.LimitsPolicy: true, jetstream.InterestPolicy: false, jetstream.WorkQueuePolicy: false,
 	} {

@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/server/relay"
 )
 
-func TestA12JetStreamErrorsDoNotQuoteThePeer(t *testing.T) {
+// Rules: A12
+func TestSender_JetStreamErrorsDoNotQuoteThePeer(t *testing.T) {
 	refuse := func(description string) error {
 		return classify("orders", fmt.Errorf("nats: %w", &jetstream.APIError{Code: 503, ErrorCode: 10077, Description: description}))
 	}

@@ -19,7 +19,8 @@ func (d *deniedStreams) Stream(context.Context, string) (jetstream.Stream, error
 	return nil, context.DeadlineExceeded
 }
 
-func TestM10UnansweredCheckDoesNotDelayEveryBatch(t *testing.T) {
+// Rules: M10
+func TestWatch_UnansweredCheckDoesNotDelayEveryBatch(t *testing.T) {
 	js := &deniedStreams{}
 	w := &watcher{js: js}
 	w.checksBatches.Store(true)
@@ -29,7 +30,8 @@ func TestM10UnansweredCheckDoesNotDelayEveryBatch(t *testing.T) {
 	require.Equal(t, 1, js.requests)
 }
 
-func TestM10JumpIsFoundAnywhereInABatch(t *testing.T) {
+// Rules: M10
+func TestWatch_JumpIsFoundAnywhereInABatch(t *testing.T) {
 	// batch returns the messages of a consumer whose backlog ends at sequence number 300.
 	batch := func(sequences ...uint64) (messages []*jetstream.MsgMetadata) {
 		for _, s := range sequences {

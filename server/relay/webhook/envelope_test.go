@@ -37,7 +37,8 @@ func gzipped(text string) string {
 	return out.String()
 }
 
-func TestRL9ACompressedWebhookIsVerifiedAndForwardedAsSent(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_ACompressedWebhookIsVerifiedAndForwardedAsSent(t *testing.T) {
 	url, requests := capture(t)
 	in := startInbox(t, fmt.Sprintf(`
 sources: {s: {queue: d, idempotency-key: body.id, http: {verify: {scheme: github, secrets: [{env: NEW}]}}}}
@@ -57,7 +58,8 @@ destinations: {d: {http: {url: %q%s}}}`, url, loopback))
 	}
 }
 
-func TestRL9APresetFindsItsIDInACompressedBody(t *testing.T) {
+// Rules: RL9
+func TestEnvelope_APresetFindsItsIDInACompressedBody(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: stripe, secrets: [{env: NEW}]}}}}")
 	const text = `{"id": "evt_1", "type": "charge.succeeded"}`
 	signature := func(body string) string {
@@ -68,7 +70,8 @@ func TestRL9APresetFindsItsIDInACompressedBody(t *testing.T) {
 	in.expect(t, 200, "s", gzipped(text), signature(gzipped(text)), "Content-Encoding: gzip")
 }
 
-func TestRL10TheCloudEventsSDKReadsWhatItSent(t *testing.T) {
+// Rules: RL10
+func TestEnvelope_TheCloudEventsSDKReadsWhatItSent(t *testing.T) {
 	modes := map[string]func(context.Context, string, event.Event) (*http.Request, error){
 		"binary": cehttp.NewHTTPRequestFromEvent,
 		"structured": func(ctx context.Context, url string, e event.Event) (*http.Request, error) {

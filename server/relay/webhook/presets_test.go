@@ -60,7 +60,8 @@ func signTwilio(secret, text string) string {
 	return "X-Twilio-Signature: " + base64.StdEncoding.EncodeToString(mac(sha1.New, secret, text))
 }
 
-func TestIN10PresetsSupplyTheIDAndTopic(t *testing.T) {
+// Rules: IN10
+func TestPresets_SupplyTheIDAndTopic(t *testing.T) {
 	const token = "I-Twilio-Idempotency-Token: t"
 	for _, c := range []struct {
 		scheme, body string
@@ -88,7 +89,8 @@ func TestIN10PresetsSupplyTheIDAndTopic(t *testing.T) {
 	}
 }
 
-func TestIN10RequestsWithoutAnIDAreIdentifiedByTheirSignedContent(t *testing.T) {
+// Rules: IN10
+func TestPresets_RequestsWithoutAnIDAreIdentifiedByTheirSignedContent(t *testing.T) {
 	id := func(scheme, query, body string, headers ...string) string {
 		return receiverFor(t, scheme).event(requestTo("/inbox/s"+query, body, headers...), []byte(body)).DeliveryID
 	}
@@ -100,7 +102,8 @@ func TestIN10RequestsWithoutAnIDAreIdentifiedByTheirSignedContent(t *testing.T) 
 	require.NotEqual(t, id("slack", "", closed, signSlack(newSecret, closed, 1)...), id("slack", "", closed, signSlack(newSecret, closed, 2)...))
 }
 
-func TestIN10TraceUsesThePreset(t *testing.T) {
+// Rules: IN10
+func TestPresets_TraceUsesThePreset(t *testing.T) {
 	config, err := parse("sources: {s: {http: {verify: {scheme: slack, secrets: [{env: NEW}]}}}}", Protocol())
 	require.NoError(t, err)
 	trace, err := config.TraceEvent("s", &relay.Event{Body: []byte("command=/deploy&trigger_id=7")})
@@ -108,7 +111,8 @@ func TestIN10TraceUsesThePreset(t *testing.T) {
 	require.Regexp(t, `(?s)key "s:7".*topic: /deploy`, strings.Join(trace.Lines, "\n"))
 }
 
-func TestIN10SlackHandshakes(t *testing.T) {
+// Rules: IN10
+func TestPresets_SlackHandshakes(t *testing.T) {
 	in, now := startInbox(t, "sources: {s: {http: {verify: {scheme: slack, secrets: [{env: NEW}, {env: OLD}]}}, queue-settings: {max-messages: 1}}}"), time.Now().Unix()
 	const challenge = `{"type": "url_verification", "challenge": "abc"}`
 	require.NotContains(t, in.expect(t, 401, "s", challenge, signSlack("wrong", challenge, now)...), "abc")
@@ -122,14 +126,16 @@ func TestIN10SlackHandshakes(t *testing.T) {
 	in.expect(t, 429, "s", command, signSlack(newSecret, command, now)...)
 }
 
-func TestIN10TwilioGetsEmptyTwiML(t *testing.T) {
+// Rules: IN10
+func TestPresets_TwilioGetsEmptyTwiML(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: twilio, secrets: [{env: NEW}]}}}}")
 	for range 2 {
 		require.Regexp(t, `^<\?xml.*\?><Response/>$`, in.expect(t, 200, "s", "A=1", signTwilio(newSecret, in.url+"sA1")))
 	}
 }
 
-func TestIN10TwilioSignsThePublicURL(t *testing.T) {
+// Rules: IN10
+func TestPresets_TwilioSignsThePublicURL(t *testing.T) {
 	const json, public = `{"a": 1}`, ", url: 'https://public.example/sms?ignored=1#rc=2'"
 	hashed := fmt.Sprintf("/inbox/s?bodySHA256=%x", sha256.Sum256([]byte(json)))
 	for _, c := range []struct {
@@ -167,7 +173,9 @@ func TestIN10TwilioSignsThePublicURL(t *testing.T) {
 }
 
 // These are the settings in docs/reference/relay-http.md.
-func TestIN2GenericOptionsFitOtherSenders(t *testing.T) {
+//
+// Rules: IN2
+func TestPresets_GenericOptionsFitOtherSenders(t *testing.T) {
 	const body = `{"a": 1}`
 	sum := func(text string) []byte { return mac(sha256.New, newSecret, text) }
 	now := time.Now().Unix()
@@ -187,7 +195,8 @@ func TestIN2GenericOptionsFitOtherSenders(t *testing.T) {
 	}
 }
 
-func TestIN10FailedVerificationSaysWhy(t *testing.T) {
+// Rules: IN10
+func TestPresets_FailedVerificationSaysWhy(t *testing.T) {
 	now := time.Now().Unix()
 	for _, c := range []struct {
 		scheme  string
@@ -206,7 +215,8 @@ func TestIN10FailedVerificationSaysWhy(t *testing.T) {
 	}
 }
 
-func TestIN10FailedVerificationsAreLoggedAtALimitedRate(t *testing.T) {
+// Rules: IN10
+func TestPresets_FailedVerificationsAreLoggedAtALimitedRate(t *testing.T) {
 	var log bytes.Buffer
 	t.Run("server", func(t *testing.T) { // stops the server before the log is read
 		in := startInbox(t, "sources: {s: {http: {verify: {scheme: api-key, secrets: [{env: NEW}]}}}}", func(c *server.Config) {
@@ -221,7 +231,8 @@ func TestIN10FailedVerificationsAreLoggedAtALimitedRate(t *testing.T) {
 	require.NotContains(t, log.String(), newSecret)
 }
 
-func TestIN1RefusedRequestsAreLoggedAtALimitedRate(t *testing.T) {
+// Rules: IN1
+func TestPresets_RefusedRequestsAreLoggedAtALimitedRate(t *testing.T) {
 	var log bytes.Buffer
 	t.Run("server", func(t *testing.T) { // stops the server before the log is read
 		in := startInbox(t, `sources: {s: {http: {verify: {scheme: none}, rate: 0.001}}}`, func(c *server.Config) {
@@ -237,7 +248,8 @@ func TestIN1RefusedRequestsAreLoggedAtALimitedRate(t *testing.T) {
 	require.Equal(t, 1, strings.Count(log.String(), "rate limit is exceeded"), log.String())
 }
 
-func TestIN11OversizedTwilioEventIsVerified(t *testing.T) {
+// Rules: IN11
+func TestPresets_OversizedTwilioEventIsVerified(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: twilio, secrets: [{env: NEW}]}}}}")
 	value := strings.Repeat("x", 50*maxPayload)
 	for _, framing := range []string{"X-Other: 1", "Transfer-Encoding: chunked"} {
@@ -248,7 +260,8 @@ func TestIN11OversizedTwilioEventIsVerified(t *testing.T) {
 	}
 }
 
-func TestIN11OversizedEventsAreVerifiedBeyondTheBufferLimit(t *testing.T) {
+// Rules: IN11
+func TestPresets_OversizedEventsAreVerifiedBeyondTheBufferLimit(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: github, secrets: [{env: NEW}]}}}}")
 	address, err := url.Parse(in.url)
 	require.NoError(t, err)

@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestIN6ASignedQueryParameterReachesTheDestination(t *testing.T) {
+// Rules: IN6
+func TestQuery_ASignedQueryParameterReachesTheDestination(t *testing.T) {
 	url, requests := capture(t)
 	in := startInbox(t, fmt.Sprintf(`
 sources: {s: {queue: d, keep-headers: [http-host], http: {keep-query: [order, Step], verify: {scheme: twilio, secrets: [{env: NEW}]}}}}
@@ -22,7 +23,9 @@ destinations: {d: {send-attributes: [query-order, query-step, query-token, http-
 }
 
 // A rejected event is stored whole, so the event itself must lack the other parameters.
-func TestIN6OnlyListedQueryParametersBecomePartOfAnEvent(t *testing.T) {
+//
+// Rules: IN6
+func TestQuery_OnlyListedQueryParametersBecomePartOfAnEvent(t *testing.T) {
 	const target = "/inbox/s?token=hidden&order=a+b%21&order=c;d&Order=hidden&Step=100%&empty"
 	r := receiverFor(t, "twilio")
 	request := requestTo(target, "", "X-Original-URI: "+target)
@@ -36,7 +39,8 @@ func TestIN6OnlyListedQueryParametersBecomePartOfAnEvent(t *testing.T) {
 	require.NotContains(t, fmt.Sprint(e), "hidden")
 }
 
-func TestRL1KeptQueryParametersNeedDistinctNames(t *testing.T) {
+// Rules: RL1
+func TestQuery_KeptQueryParametersNeedDistinctNames(t *testing.T) {
 	for _, names := range []string{`a, ""`, `a, A`} {
 		_, err := parse("sources: {s: {http: {verify: {scheme: none}, keep-query: ["+names+"]}}}", Protocol())
 		require.ErrorContains(t, err, "sources.s.http.keep-query[1]")

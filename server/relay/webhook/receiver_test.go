@@ -103,7 +103,8 @@ func mac(algorithm func() hash.Hash, key, text string) []byte {
 	return h.Sum(nil)
 }
 
-func TestIN2Schemes(t *testing.T) {
+// Rules: IN2
+func TestReceiver_Schemes(t *testing.T) {
 	b64 := base64.StdEncoding.EncodeToString
 	// A scheme without a delivery id uses the Idempotency-Key header.
 	schemes := map[string]struct {
@@ -176,7 +177,8 @@ func TestIN2Schemes(t *testing.T) {
 	}
 }
 
-func TestIN1Statuses(t *testing.T) {
+// Rules: IN1
+func TestReceiver_Statuses(t *testing.T) {
 	in := startInbox(t, `
 sources:
   s: {http: {verify: {scheme: none}}, filter: body.live}
@@ -200,7 +202,8 @@ sources:
 	in.expect(t, 503, "s", "not JSON", key)
 }
 
-func TestIN9OnlyVerifiedRequestsAreKept(t *testing.T) {
+// Rules: IN9
+func TestReceiver_OnlyVerifiedRequestsAreKept(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: api-key, header: X-Pass, secrets: [{env: NEW}]}}, topic: body.type}}")
 	in.expect(t, 401, "s", "forged", "X-Pass: wrong")
 	in.expect(t, 202, "s", "verified", "X-Pass: "+newSecret, "X-Tenant: a")
@@ -215,7 +218,8 @@ func TestIN9OnlyVerifiedRequestsAreKept(t *testing.T) {
 	require.NotContains(t, envelope, "x-pass")
 }
 
-func TestIN2ForgedRequestsDoNotUseTheRate(t *testing.T) {
+// Rules: IN2
+func TestReceiver_ForgedRequestsDoNotUseTheRate(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: github, secrets: [{env: NEW}]}, rate: 0.001}}}")
 	signature := fmt.Sprintf("X-Hub-Signature-256: sha256=%x", mac(sha256.New, newSecret, "body"))
 	in.expect(t, 401, "s", "forged", signature, "X-GitHub-Delivery: 1")
@@ -229,7 +233,8 @@ func TestIN2ForgedRequestsDoNotUseTheRate(t *testing.T) {
 	in.expect(t, 401, "s", "forged", signature, "X-GitHub-Delivery: 2")
 }
 
-func TestIN11OneRefusalIsAProblemIfTheSenderNeverResends(t *testing.T) {
+// Rules: IN11
+func TestReceiver_OneRefusalIsAProblemIfTheSenderNeverResends(t *testing.T) {
 	in := startInbox(t, `sources:
   once: {http: {verify: {scheme: github, secrets: [{env: NEW}]}, rate: 0.001}}
   again: {http: {verify: {scheme: hmac, header: X-Hub-Signature-256, prefix: sha256=, secrets: [{env: NEW}]}, rate: 0.001}}`)
@@ -249,7 +254,8 @@ func TestIN11OneRefusalIsAProblemIfTheSenderNeverResends(t *testing.T) {
 	}
 }
 
-func TestIN5DefaultKeys(t *testing.T) {
+// Rules: IN5
+func TestReceiver_DefaultKeys(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: none}}}}")
 	in.expect(t, 202, "s", "", "Idempotency-Key: a", "X-Message-Id: b")
 	in.expect(t, 200, "s", "", "Idempotency-Key: a", "X-Message-Id: c")
@@ -261,7 +267,9 @@ func TestIN5DefaultKeys(t *testing.T) {
 }
 
 // The documentation recommends a key from the body, because GitHub does not sign its delivery id.
-func TestIN5ReplayWithAnotherDeliveryID(t *testing.T) {
+//
+// Rules: IN5
+func TestReceiver_ReplayWithAnotherDeliveryID(t *testing.T) {
 	in := startInbox(t, `
 sources:
   by-header: {http: {verify: {scheme: github, secrets: [{env: NEW}]}}}
@@ -274,7 +282,8 @@ sources:
 	}
 }
 
-func TestIN6OnlyKeptHeadersReachACloudEventsDestination(t *testing.T) {
+// Rules: IN6
+func TestReceiver_OnlyKeptHeadersReachACloudEventsDestination(t *testing.T) {
 	headers := make(chan http.Header, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) { headers <- r.Header })
 	in := startInbox(t, fmt.Sprintf(`
@@ -301,7 +310,9 @@ destinations:
 }
 
 // Linear and Paddle count any other status than 200 as a failed delivery.
-func TestIN1AlwaysOKReplacesOnlyStatus202(t *testing.T) {
+//
+// Rules: IN1
+func TestReceiver_AlwaysOKReplacesOnlyStatus202(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {always-200: true, verify: {scheme: api-key, secrets: [{env: NEW}]}}, filter: body.live}}")
 	const key = "Idempotency-Key: 1"
 	secret := "X-API-Key: " + newSecret

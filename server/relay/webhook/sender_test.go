@@ -91,7 +91,8 @@ func serveTokens(t *testing.T, issued *atomic.Int32) string {
 	})
 }
 
-func TestRL1InvalidOptionsNameTheirPath(t *testing.T) {
+// Rules: RL1
+func TestSender_InvalidOptionsNameTheirPath(t *testing.T) {
 	check := func(section, options, want string) {
 		_, err := parse(section+": {x: {http: {"+options+"}}}", Protocol())
 		require.ErrorContains(t, err, section+".x.http."+want, options)
@@ -139,7 +140,8 @@ func TestRL1InvalidOptionsNameTheirPath(t *testing.T) {
 	}
 }
 
-func TestOB5Statuses(t *testing.T) {
+// Rules: OB5
+func TestSender_Statuses(t *testing.T) {
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	for _, c := range []struct {
 		status     int
@@ -189,7 +191,8 @@ func TestOB5Statuses(t *testing.T) {
 	}
 }
 
-func TestOB6OnlyAFailureToConnectIsUnreachable(t *testing.T) {
+// Rules: OB6
+func TestSender_OnlyAFailureToConnectIsUnreachable(t *testing.T) {
 	unreachable := func(url string) bool {
 		err := senderFor(t, url, loopback).Send(t.Context(), delivery())
 		require.Error(t, err)
@@ -203,7 +206,8 @@ func TestOB6OnlyAFailureToConnectIsUnreachable(t *testing.T) {
 	require.False(t, unreachable(serve(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })))
 }
 
-func TestA12OB5ErrorsDoNotQuoteThePeer(t *testing.T) {
+// Rules: A12, OB5
+func TestSender_ErrorsDoNotQuoteThePeer(t *testing.T) {
 	for response, want := range map[string]string{
 		"HTTP/1.1 422 canary\r\nContent-Length: 6\r\n\r\ncanary": "^HTTP 422 Unprocessable Entity$",
 		"canary\r\n\r\n":                    "is not valid HTTP$",
@@ -226,7 +230,8 @@ func TestA12OB5ErrorsDoNotQuoteThePeer(t *testing.T) {
 	}
 }
 
-func TestOB5ResponsesAreBounded(t *testing.T) {
+// Rules: OB5
+func TestSender_ResponsesAreBounded(t *testing.T) {
 	endless := senderFor(t, serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
 		for err := error(nil); err == nil; {
@@ -244,7 +249,8 @@ func TestOB5ResponsesAreBounded(t *testing.T) {
 	require.ErrorContains(t, silent.Send(ctx, delivery()), "context canceled")
 }
 
-func TestOB5OAuth2RefreshesOnce(t *testing.T) {
+// Rules: OB5
+func TestSender_OAuth2RefreshesOnce(t *testing.T) {
 	var issued, requests atomic.Int32
 	var accepted atomic.Value
 	accepted.Store("Bearer access-2")
@@ -266,7 +272,8 @@ func TestOB5OAuth2RefreshesOnce(t *testing.T) {
 	require.EqualValues(t, 2, requests.Load())
 }
 
-func TestOB4BrokenConnectionDoesNotResend(t *testing.T) {
+// Rules: OB4
+func TestSender_BrokenConnectionDoesNotResend(t *testing.T) {
 	for _, name := range []string{"X-Idempotency-Key", "idempotency-key"} {
 		for _, body := range []string{"", "body"} {
 			var requests atomic.Int32
@@ -285,7 +292,7 @@ func TestOB4BrokenConnectionDoesNotResend(t *testing.T) {
 	}
 }
 
-func TestConnectionsAreReused(t *testing.T) {
+func TestSender_ConnectionsAreReused(t *testing.T) {
 	const concurrency = 32
 	var arrived sync.WaitGroup
 	var clients sync.Map
@@ -312,7 +319,8 @@ func TestConnectionsAreReused(t *testing.T) {
 	}
 }
 
-func TestOB7SignaturesDuringRotation(t *testing.T) {
+// Rules: OB7
+func TestSender_SignaturesDuringRotation(t *testing.T) {
 	headers := make(chan http.Header, 1)
 	s := senderFor(t, serve(t, func(_ http.ResponseWriter, r *http.Request) { headers <- r.Header }), loopback+", sign: [{env: NEW}, {env: OLD}]")
 	d := delivery()
@@ -329,7 +337,8 @@ func TestOB7SignaturesDuringRotation(t *testing.T) {
 	require.Equal(t, "2000000000", (<-headers).Get("Webhook-Timestamp"), "each attempt has its own timestamp")
 }
 
-func TestOB3AttributesDoNotOverrideCredentials(t *testing.T) {
+// Rules: OB3
+func TestSender_AttributesDoNotOverrideCredentials(t *testing.T) {
 	headers := make(chan http.Header, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) { headers <- r.Header })
 	d := delivery()
@@ -340,7 +349,8 @@ func TestOB3AttributesDoNotOverrideCredentials(t *testing.T) {
 	}, <-headers)
 }
 
-func TestRL6ErrorsHaveNoSecrets(t *testing.T) {
+// Rules: RL6
+func TestSender_ErrorsHaveNoSecrets(t *testing.T) {
 	const query = "/?code=query%2Fsecret"
 	echo := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		scheme, credential, _ := strings.Cut(r.Header.Get("Authorization"), " ")
@@ -372,7 +382,8 @@ func TestRL6ErrorsHaveNoSecrets(t *testing.T) {
 	require.ErrorContains(t, senderFor(t, cut, loopback+quoted+", auth: {bearer: {env: NEW}}").Send(t.Context(), delivery()), padding+"(sec")
 }
 
-func TestRL6URLFromASecretIsUsedButNeverShown(t *testing.T) {
+// Rules: RL6
+func TestSender_URLFromASecretIsUsedButNeverShown(t *testing.T) {
 	var s relay.Sender
 	p := Protocol()
 	p.NewSender = func(section *relay.Section) (_ relay.Sender, err error) {
@@ -396,7 +407,7 @@ func TestRL6URLFromASecretIsUsedButNeverShown(t *testing.T) {
 	require.NotContains(t, s.Send(t.Context(), delivery()).Error(), "127.0.0.1")
 }
 
-func TestMethodIsConfigurable(t *testing.T) {
+func TestSender_MethodIsConfigurable(t *testing.T) {
 	requests := make(chan string, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -408,7 +419,8 @@ func TestMethodIsConfigurable(t *testing.T) {
 	}
 }
 
-func TestOB8Templates(t *testing.T) {
+// Rules: OB8
+func TestSender_Templates(t *testing.T) {
 	uris := make(chan string, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) { uris <- r.RequestURI })
 	s := senderFor(t, url+"/a/{{ key }}/b?t={{ attributes.t }}", loopback)
@@ -432,7 +444,8 @@ func TestOB8Templates(t *testing.T) {
 	require.Equal(t, relay.CodeExpressionFailed, sendError(t, send("k", nil)).DeadCode)
 }
 
-func TestOB8AddressCheck(t *testing.T) {
+// Rules: OB8
+func TestSender_AddressCheck(t *testing.T) {
 	g := newGuard([]netip.Prefix{netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("fd00:1::/32")})
 	check := func(ip string) error { return g.control("tcp", net.JoinHostPort(ip, "8443"), nil) }
 	for ip := range strings.FieldsSeq("8.8.8.8 2606:4700::1 ::ffff:8.8.8.8 64:ff9b::8.8.8.8 10.1.2.3 ::ffff:10.1.2.3 fd00:1::5") {
@@ -470,7 +483,8 @@ func resolverFor(t *testing.T, ip *atomic.Value) *net.Resolver {
 	}}
 }
 
-func TestOB8DNSRebinding(t *testing.T) {
+// Rules: OB8
+func TestSender_DNSRebinding(t *testing.T) {
 	address := strings.Replace(serve(t, nil), "http://127.0.0.1", "hooks.example.", 1)
 	var ip atomic.Value
 	dialer := newGuard([]netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}).dialer()
@@ -484,7 +498,8 @@ func TestOB8DNSRebinding(t *testing.T) {
 	require.ErrorContains(t, err, "169.254.169.254 is not a public address")
 }
 
-func TestOB8EveryDialIsChecked(t *testing.T) {
+// Rules: OB8
+func TestSender_EveryDialIsChecked(t *testing.T) {
 	url := serve(t, func(http.ResponseWriter, *http.Request) { t.Error("a request reached a private address") })
 	const want = "add 127.0.0.1/32 to the destination's http.allow-networks"
 	s := senderFor(t, url, "")
@@ -496,7 +511,8 @@ func TestOB8EveryDialIsChecked(t *testing.T) {
 	require.ErrorContains(t, senderFor(t, url, loopback+oauth2Option(redirect)).Send(t.Context(), delivery()), "HTTP 307")
 }
 
-func TestOB8ProxyTakesOverTheCheck(t *testing.T) {
+// Rules: OB8
+func TestSender_ProxyTakesOverTheCheck(t *testing.T) {
 	proxy := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, r.RequestURI+" "+r.Header.Get("Proxy-Authorization"), http.StatusForbidden)
 	})
@@ -524,7 +540,7 @@ func TestMutualTLS(t *testing.T) {
 	require.NoError(t, send(fmt.Sprintf(", tls: {ca: %q, cert: %[1]q, key: %[1]q}", file)))
 }
 
-func TestReferenceExampleIsValid(t *testing.T) {
+func TestSender_ReferenceExampleIsValid(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/relay-http.md")
 	require.NoError(t, err)
 	_, example, _ := strings.Cut(string(page), "```yaml\n")

@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-func TestEmptyColumnsAreNullAndDoNotAllocate(t *testing.T) {
+func TestColumn_EmptyColumnsAreNullAndDoNotAllocate(t *testing.T) {
 	var m storage.NewMessage
 	require.Zero(t, column.Encode(&m))
 	require.Zero(t, testing.AllocsPerRun(100, func() { _, _, _ = column.Encode(&m).Decode() }))
@@ -31,7 +31,7 @@ func TestStoredMetadata(t *testing.T) {
 	require.Equal(t, "s", got["tracestate"], "a value of another type must not hide the other entries")
 }
 
-func TestContentListsAgree(t *testing.T) {
+func TestColumn_ContentListsAgree(t *testing.T) {
 	var names []string
 	for name := range (column.Encoded{}).Columns() {
 		names = append(names, name)

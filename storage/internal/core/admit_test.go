@@ -197,7 +197,8 @@ func (s *simulatedGroup) actions() map[string]func(*rapid.T) {
 	}
 }
 
-func TestG1_G6_GroupKeepsItsLimitsAndItsWakeTime(t *testing.T) {
+// Rules: G1, G6
+func TestAdmit_GroupKeepsItsLimitsAndItsWakeTime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSimulatedGroup(drawLimit(t))
 		actions := s.actions()
@@ -215,7 +216,8 @@ func TestG1_G6_GroupKeepsItsLimitsAndItsWakeTime(t *testing.T) {
 	})
 }
 
-func TestG5_G7_ChangedLimitAppliesInOneTransaction(t *testing.T) {
+// Rules: G5, G7
+func TestAdmit_ChangedLimitAppliesInOneTransaction(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSimulatedGroup(drawLimit(t))
 		actions := s.actions()
@@ -240,7 +242,8 @@ func TestG5_G7_ChangedLimitAppliesInOneTransaction(t *testing.T) {
 	})
 }
 
-func TestG6_GroupReachesItsRate(t *testing.T) {
+// Rules: G6
+func TestAdmit_GroupReachesItsRate(t *testing.T) {
 	const step = 50 * time.Millisecond // how soon the server reports a claim
 	for _, rate := range []float64{0.1, 1, 1.5, 2, 7.3, 100} {
 		for _, inFlight := range []int32{0, 20} {
@@ -262,7 +265,8 @@ func TestG6_GroupReachesItsRate(t *testing.T) {
 	}
 }
 
-func TestG1_SettlementReadsTwoMembersAndKeepsTheRow(t *testing.T) {
+// Rules: G1
+func TestAdmit_SettlementReadsTwoMembersAndKeepsTheRow(t *testing.T) {
 	for _, n := range []int32{8, 2000} {
 		s := newSimulatedGroup(storage.GroupLimit{MaxInFlight: n})
 		s.enqueue(int(n)+10, 0, 0)
@@ -275,7 +279,8 @@ func TestG1_SettlementReadsTwoMembersAndKeepsTheRow(t *testing.T) {
 	}
 }
 
-func TestG5_LargeChangesContinueAtOnce(t *testing.T) {
+// Rules: G5
+func TestAdmit_LargeChangesContinueAtOnce(t *testing.T) {
 	s := newSimulatedGroup(storage.GroupLimit{})
 	requireTwoTransactions := func(first GroupPlan, admitted int64) {
 		t.Helper()
@@ -297,7 +302,8 @@ func TestG5_LargeChangesContinueAtOnce(t *testing.T) {
 	requireTwoTransactions(s.enqueue(storage.MaxGroupLimit+1, 0, 0), storage.MaxGroupLimit+1)
 }
 
-func TestG6_RowIsIdleOnceItsBucketIsFull(t *testing.T) {
+// Rules: G6
+func TestAdmit_RowIsIdleOnceItsBucketIsFull(t *testing.T) {
 	s := newSimulatedGroup(storage.GroupLimit{MaxClaimsPerSecond: 0.5})
 	s.enqueue(1, 0, 0)
 	require.False(t, s.read(0, s.now.Add(time.Hour)).Idle())
@@ -306,7 +312,8 @@ func TestG6_RowIsIdleOnceItsBucketIsFull(t *testing.T) {
 	require.True(t, s.read(0, s.now.Add(2*time.Second)).Idle())
 }
 
-func TestG6_D20_ClockThatIsSetBackCostsOneInterval(t *testing.T) {
+// Rules: G6, D20
+func TestAdmit_ClockThatIsSetBackCostsOneInterval(t *testing.T) {
 	s := newSimulatedGroup(storage.GroupLimit{MaxClaimsPerSecond: 1})
 	s.enqueue(2, 0, 0)
 	s.end(s.claim(1)[0])

@@ -185,7 +185,8 @@ func (s *simulatedBatch) check(t *rapid.T) {
 	}
 }
 
-func TestF1_F2_F8_BatchKeepsItsCountsAndItsWakeTime(t *testing.T) {
+// Rules: F1, F2, F8
+func TestBatches_BatchKeepsItsCountsAndItsWakeTime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := &simulatedBatch{now: time.Unix(1e9, 0)}
 		t.Repeat(map[string]func(*rapid.T){
@@ -213,7 +214,7 @@ func TestF1_F2_F8_BatchKeepsItsCountsAndItsWakeTime(t *testing.T) {
 	})
 }
 
-func TestMessageWithoutBatchChangesNoRecord(t *testing.T) {
+func TestBatches_MessageWithoutBatchChangesNoRecord(t *testing.T) {
 	var changes BatchChanges
 	flow := storage.Flow{ReplacePending: true}
 	changes.Insert(storage.Ref{QueueID: homeID}, flow)

@@ -55,7 +55,9 @@ func TestSharedClaims(t *testing.T) {
 }
 
 // Shared statements bypass the broker's gate, so slow ones must not be able to fill the pool.
-func TestA15SlowSharedClaimsUseFewConnections(t *testing.T) {
+//
+// Rules: A15
+func TestClaimShared_SlowSharedClaimsUseFewConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
 			groups SharedClaims[int64]

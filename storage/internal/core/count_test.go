@@ -71,7 +71,8 @@ func (b *backlog) stats(t *testing.T) storage.QueueStats {
 	return st
 }
 
-func TestL4EstimatesOfBacklogs(t *testing.T) {
+// Rules: L4
+func TestCount_EstimatesOfBacklogs(t *testing.T) {
 	const cheap, sparse = 30_000, 280_000
 	for name, tt := range map[string]struct {
 		runs      []run
@@ -109,7 +110,8 @@ func TestL4EstimatesOfBacklogs(t *testing.T) {
 	}
 }
 
-func TestL3SparseBacklogIsCountedUpToItsLimit(t *testing.T) {
+// Rules: L3
+func TestCount_SparseBacklogIsCountedUpToItsLimit(t *testing.T) {
 	b := backlog{runs: []run{{1, 2e6, 1, 1e5}}}
 	st := b.stats(t)
 	require.EqualValues(t, sparseFactor*storage.DefaultCountLimit, st.Ready)
@@ -120,7 +122,8 @@ func TestL3SparseBacklogIsCountedUpToItsLimit(t *testing.T) {
 	require.Equal(t, b.maxMessages, st.Live()-st.Margin)
 }
 
-func TestL3BacklogAmongOthersReachesItsLimit(t *testing.T) {
+// Rules: L3
+func TestCount_BacklogAmongOthersReachesItsLimit(t *testing.T) {
 	for _, tt := range []struct{ size, limit, read int64 }{
 		{100_000, 100_000, 130_000},
 		{11_500_000, 10_000_000, 100_000},
@@ -135,13 +138,15 @@ func TestL3BacklogAmongOthersReachesItsLimit(t *testing.T) {
 	}
 }
 
-func TestL4DistantLimitAddsNoCost(t *testing.T) {
+// Rules: L4
+func TestCount_DistantLimitAddsNoCost(t *testing.T) {
 	b := backlog{runs: []run{{1, 2e6, 1, 200}}, maxMessages: 1e7}
 	b.stats(t)
 	require.LessOrEqual(t, b.read, int64(280_000))
 }
 
-func TestL4LeasesMayWaitBehindABacklog(t *testing.T) {
+// Rules: L4
+func TestCount_LeasesMayWaitBehindABacklog(t *testing.T) {
 	b := backlog{runs: []run{flood(1, 1e6)}}
 	require.Equal(t, storage.SetOf(storage.StatusReady, storage.StatusRunning, storage.StatusLeaseExpired), b.stats(t).Estimated)
 }
@@ -155,7 +160,8 @@ func (b *endlessPriorities) Page(ctx context.Context, part Part, maxPriority int
 	return page, err
 }
 
-func TestL4LeasesInUnreadPrioritiesMakeAnEstimate(t *testing.T) {
+// Rules: L4
+func TestCount_LeasesInUnreadPrioritiesMakeAnEstimate(t *testing.T) {
 	b := endlessPriorities{backlog{runs: []run{flood(1, 1e6)}}}
 	live, err := b.Page(t.Context(), PartLive, math.MaxInt32, storage.DefaultCountLimit)
 	require.NoError(t, err)
@@ -185,7 +191,8 @@ func (b *leasedFront) Page(ctx context.Context, part Part, maxPriority int32, li
 	return page, nil
 }
 
-func TestL4OldestReadyMessageIsFoundBehindLeases(t *testing.T) {
+// Rules: L4
+func TestCount_OldestReadyMessageIsFoundBehindLeases(t *testing.T) {
 	b := &leasedFront{backlog: backlog{runs: []run{flood(1, 1_000_000)}}, leases: 2000, oldest: time.Unix(1000, 0)}
 	live, err := b.Page(t.Context(), PartLive, math.MaxInt32, storage.DefaultCountLimit)
 	require.NoError(t, err)

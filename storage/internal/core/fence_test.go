@@ -120,7 +120,8 @@ func failRetry(err error) func(int, int64) error {
 	return func(n int, _ int64) error { return failAt(2, err)(0, int64(n)) }
 }
 
-func TestS13SettleSequence(t *testing.T) {
+// Rules: S13
+func TestFence_SettleSequence(t *testing.T) {
 	const applied, unknown, locked, ms = storage.ItemApplied, storage.ItemUnknown, storage.ItemLocked, time.Millisecond
 	type locks = map[int64]time.Duration
 	type statuses = []storage.ItemStatus
@@ -194,7 +195,9 @@ func TestS13SettleSequence(t *testing.T) {
 
 // If one of Settle's transactions rolls back and another panics, Settle must report the panic.
 // ErrUnavailable would wrongly promise that nothing changed.
-func TestD8PanicOutranksRollback(t *testing.T) {
+//
+// Rules: D8
+func TestFence_PanicOutranksRollback(t *testing.T) {
 	d := &fakeDriver{fail: func(_ int, position int64) error {
 		if position == 3 {
 			panic("boom")
@@ -205,7 +208,8 @@ func TestD8PanicOutranksRollback(t *testing.T) {
 	require.ErrorContains(t, err, "panic: boom")
 }
 
-func TestS13CallsShareTheLockWaitLimit(t *testing.T) {
+// Rules: S13
+func TestFence_CallsShareTheLockWaitLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &fakeDriver{lockedFor: map[int64]time.Duration{2: time.Second, 3: time.Second}}
 		f := d.fence(3)
@@ -223,7 +227,7 @@ func TestS13CallsShareTheLockWaitLimit(t *testing.T) {
 	})
 }
 
-func TestCancelledSettleStartsNoMoreWrites(t *testing.T) {
+func TestFence_CancelledSettleStartsNoMoreWrites(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	d := &fakeDriver{lockedFor: map[int64]time.Duration{2: time.Hour}}
@@ -235,7 +239,8 @@ func TestCancelledSettleStartsNoMoreWrites(t *testing.T) {
 	require.Len(t, d.writes, 1)
 }
 
-func TestS11FailingItemDoesNotStopOthers(t *testing.T) {
+// Rules: S11
+func TestFence_FailingItemDoesNotStopOthers(t *testing.T) {
 	d := &fakeDriver{fail: func(n int, position int64) error {
 		if position == 100 {
 			panic("boom")
@@ -247,7 +252,7 @@ func TestS11FailingItemDoesNotStopOthers(t *testing.T) {
 	require.Len(t, d.writes, 6)
 }
 
-func TestRepeatedRenewalUsesItsLastItem(t *testing.T) {
+func TestFence_RepeatedRenewalUsesItsLastItem(t *testing.T) {
 	d := &fakeDriver{}
 	res, err := d.fence(1).Renew(t.Context(), storage.RenewParams{Items: []storage.Renewal{{Lease: 1}, {Token: storage.Token{1}, Lease: 2}, {Lease: 3}}})
 	require.NoError(t, err)

@@ -31,7 +31,7 @@ func (d *creationLocked) MoveIncoming(_ context.Context, rows []storage.Incoming
 	return Moved{IngestResult: storage.IngestResult{Inserted: len(rows)}}, nil
 }
 
-func TestIngestWaitsOnceForTheLockThatCreatesQueues(t *testing.T) {
+func TestIngest_WaitsOnceForTheLockThatCreatesQueues(t *testing.T) {
 	d := &creationLocked{rows: []storage.Incoming{{Queue: "a"}, {Queue: "b"}, {Queue: "c"}, {Queue: "existing", QueueID: 1}}}
 	res, err := Ingest(t.Context(), d, &IngestTurns{}, storage.IngestParams{Rows: storage.IncomingFilter{Limit: 10}, NewQueue: &storage.QueueSettings{}})
 	require.ErrorIs(t, err, storage.ErrLocked)
@@ -72,7 +72,8 @@ func (d *incomingTable) MoveIncoming(_ context.Context, rows []storage.Incoming)
 	return Moved{IngestResult: storage.IngestResult{Inserted: len(rows)}}, nil
 }
 
-func TestE15RowWithoutHomeQueueDoesNotHoldUpItsKey(t *testing.T) {
+// Rules: E15
+func TestIngestLock_RowWithoutHomeQueueDoesNotHoldUpItsKey(t *testing.T) {
 	d := &incomingTable{rows: []storage.Incoming{
 		{Seq: 1, Queue: "q", QueueID: 1, OrderingKey: "k", Batch: storage.BatchRef{Queue: "missing", Key: "b"}},
 		{Seq: 2, Queue: "q", QueueID: 1, OrderingKey: "k"},
@@ -84,7 +85,8 @@ func TestE15RowWithoutHomeQueueDoesNotHoldUpItsKey(t *testing.T) {
 	require.False(t, res.Left)
 }
 
-func TestE12LockedGroupOrBatchIsNotAwaitedForEachRow(t *testing.T) {
+// Rules: E12
+func TestIngestLock_LockedGroupOrBatchIsNotAwaitedForEachRow(t *testing.T) {
 	for _, row := range []storage.Incoming{{GroupKey: "g"}, {Batch: storage.BatchRef{QueueID: 2, Queue: "home", Key: "b"}}} {
 		row.Queue = "q"
 		row.QueueID = 1

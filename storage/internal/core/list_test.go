@@ -43,7 +43,7 @@ func (q *countingQueue) fetch(_ context.Context, _ int64, positions []int64, _ C
 	}), time.Time{}, nil
 }
 
-func TestBoundedPagesDoLinearWork(t *testing.T) {
+func TestList_BoundedPagesDoLinearWork(t *testing.T) {
 	const size = 30_000
 	for _, every := range []int64{1, 3, 17, 1000, size + 1} {
 		q := countingQueue{size: size, every: every}
@@ -67,7 +67,7 @@ func TestBoundedPagesDoLinearWork(t *testing.T) {
 	}
 }
 
-func TestListReadsOnlyRequestedMessages(t *testing.T) {
+func TestList_ReadsOnlyRequestedMessages(t *testing.T) {
 	q := countingQueue{size: 30_000, every: 1}
 	p := storage.ListMessagesParams{Limit: 250, Bounded: true}
 	for i := range int64(p.Limit) {

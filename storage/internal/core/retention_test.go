@@ -14,7 +14,9 @@ import (
 func localNow(context.Context) (time.Time, error) { return time.Now(), nil }
 
 // A queue whose batch times out and a queue with an endless backlog must not starve a third one.
-func TestD19RetentionVisitsQueuesInTurn(t *testing.T) {
+//
+// Rules: D19
+func TestRetention_VisitsQueuesInTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hung, endless, small = 1, 2, 3
 		visited := map[int64]bool{}
@@ -44,7 +46,9 @@ func TestD19RetentionVisitsQueuesInTurn(t *testing.T) {
 
 // While a long transaction keeps deleted rows visible, searches become slow and finally time out.
 // Retain must keep deleting from its cursor, and must search less often.
-func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
+//
+// Rules: D6
+func TestRetention_DoesNotRescanDeletedRows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		searches, cursor := 0, time.Unix(0, 0)
 		r := Retention{
@@ -74,7 +78,8 @@ func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
 	})
 }
 
-func TestD19BlockedStepDoesNotStopOthers(t *testing.T) {
+// Rules: D19
+func TestRetention_BlockedStepDoesNotStopOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		left := 1000
 		err := RunSteps(t.Context(),

@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestD2D8RunTxAttempts(t *testing.T) {
+// Rules: D2, D8
+func TestRetry_RunTxAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for failure, want := range map[Failure]int{Final: 1, Interrupted: 2, Conflict: 5} {
 			attempts := 0
@@ -26,7 +27,8 @@ func TestD2D8RunTxAttempts(t *testing.T) {
 	})
 }
 
-func TestE6RetryLockedStopsAtItsTimeout(t *testing.T) {
+// Rules: E6
+func TestRetry_LockedStopsAtItsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 500 {
 			start, attempts, last := time.Now(), 0, time.Hour
@@ -44,7 +46,8 @@ func TestE6RetryLockedStopsAtItsTimeout(t *testing.T) {
 	})
 }
 
-func TestE6RetryLockedStopsAtAnyOtherResult(t *testing.T) {
+// Rules: E6
+func TestRetry_LockedStopsAtAnyOtherResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, results := range [][]error{{storage.ErrLocked, storage.ErrLocked, nil}, {storage.ErrUnavailable}} {
 			attempts := 0

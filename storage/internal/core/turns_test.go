@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestE12LargePayloadsEndTheTurnOfTheirQueue(t *testing.T) {
+// Rules: E12
+func TestTurns_LargePayloadsEndTheTurnOfTheirQueue(t *testing.T) {
 	large := storage.Incoming{Queue: "large", QueueID: 1, PayloadBytes: TxBytes}
 	d := &creationLocked{rows: append(slices.Repeat([]storage.Incoming{large}, 5), storage.Incoming{Queue: "small", QueueID: 2})}
 	res, err := Ingest(t.Context(), d, &IngestTurns{}, storage.IngestParams{Rows: storage.IncomingFilter{Limit: 10}, MaxPayloadBytes: TxBytes})
@@ -30,7 +31,8 @@ func (d *firstRowLocked) MoveIncoming(ctx context.Context, rows []storage.Incomi
 	return d.creationLocked.MoveIncoming(ctx, rows)
 }
 
-func TestE12LargePayloadThatCannotMoveEndsNoTurn(t *testing.T) {
+// Rules: E12
+func TestTurns_LargePayloadThatCannotMoveEndsNoTurn(t *testing.T) {
 	d := &firstRowLocked{}
 	d.rows = []storage.Incoming{{Queue: "q", QueueID: 1, PayloadBytes: TxBytes}, {Seq: 1, Queue: "q", QueueID: 1, PayloadBytes: 1}}
 	res, err := Ingest(t.Context(), d, &IngestTurns{}, storage.IngestParams{Rows: storage.IncomingFilter{Limit: 10}, MaxPayloadBytes: TxBytes})
@@ -40,7 +42,9 @@ func TestE12LargePayloadThatCannotMoveEndsNoTurn(t *testing.T) {
 
 // Queue 1 has almost a page of marks that cannot be applied, and queue 2 a page that fails. Queue 3
 // must still get whole pages.
-func TestD19StuckMarksTakeNoOtherQueuesTurn(t *testing.T) {
+//
+// Rules: D19
+func TestTurns_StuckMarksTakeNoOtherQueuesTurn(t *testing.T) {
 	const page = 4
 	waiting := slices.Concat(slices.Repeat([]int64{1}, page-1), slices.Repeat([]int64{2}, page), slices.Repeat([]int64{3}, 2*page))
 	var applied []int
@@ -71,7 +75,7 @@ func TestD19StuckMarksTakeNoOtherQueuesTurn(t *testing.T) {
 	require.Equal(t, []int{page, page}, applied)
 }
 
-func TestDeletedQueuesAreClearedInTurn(t *testing.T) {
+func TestTurns_DeletedQueuesAreClearedInTurn(t *testing.T) {
 	var (
 		c      Clearing
 		served []int64

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/doctor"
 )
 
-func TestD21_UnreadBacklogThatIsSlowToCount(t *testing.T) {
+// Rules: D21
+func TestIngestion_UnreadBacklogThatIsSlowToCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		check := func(ctx context.Context) ([]storage.Finding, error) {
 			count := func() (int64, error) { return 10_000_000, retry.Sleep(ctx, 4*time.Second) }

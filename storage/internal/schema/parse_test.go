@@ -17,7 +17,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/schema"
 )
 
-func TestLaterMigrationsChangeExpectedObjects(t *testing.T) {
+func TestParse_LaterMigrationsChangeExpectedObjects(t *testing.T) {
 	files := fstest.MapFS{
 		"migrations/00001_first.sql": {Data: []byte(`-- +goose Up
 CREATE TABLE q.kept (
@@ -66,7 +66,8 @@ DROP TABLE q.kept;`)},
 	require.Equal(t, "INSERT INTO q.queuebox_version (version_id, checksum) VALUES (2, '"+second+"');", p.Statements[5])
 }
 
-func TestD7_Checksum(t *testing.T) {
+// Rules: D7
+func TestParse_Checksum(t *testing.T) {
 	const text = "CREATE TABLE queuebox.t (\n    a text DEFAULT '-- a\n b'\n);\n"
 	// recorded returns the last statement of the plan, which records the checksum.
 	recorded := func(text string, rewrite func(string) string) string {

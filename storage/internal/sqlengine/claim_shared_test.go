@@ -89,7 +89,8 @@ func payloads(out storage.ClaimOutcome) []string {
 	return core.Map(out.Messages, func(c storage.Claimed) string { return string(c.Message.Payload) })
 }
 
-func TestC9GroupServesEachQueueInOneTransaction(t *testing.T) {
+// Rules: C9
+func TestClaimShared_GroupServesEachQueueInOneTransaction(t *testing.T) {
 	f := newFixture(t)
 	const lease = "UPDATE message SET state = 1, lease_end = '2999-01-01' WHERE queue_id = ? AND payload = '0'"
 	calls := f.exec(f.queue(0, 0, 5, 0, 0), lease)
@@ -130,7 +131,9 @@ func TestC9GroupServesEachQueueInOneTransaction(t *testing.T) {
 }
 
 // A group changes nothing in a queue that needs more than its pending messages, and serves the rest.
-func TestA15GroupLeavesUnusualQueuesAlone(t *testing.T) {
+//
+// Rules: A15
+func TestClaimShared_GroupLeavesUnusualQueuesAlone(t *testing.T) {
 	f := newFixture(t)
 	change := func(text string) storage.ClaimParams { return f.exec(f.queue(0, 0), text) }
 	missing, small, replayed := f.queue(), f.queue(0, 0), f.queue(0, 0)
@@ -170,7 +173,8 @@ func TestA15GroupLeavesUnusualQueuesAlone(t *testing.T) {
 
 const insertCall = "INSERT INTO claim_call (queue_id, claim_id, claim_time, worker_id, held) VALUES (?, X'01', SYSDATE(6), 'w', '')"
 
-func TestC14GroupYieldsToConcurrentUseOfClaimID(t *testing.T) {
+// Rules: C14
+func TestClaimShared_GroupYieldsToConcurrentUseOfClaimID(t *testing.T) {
 	f := newFixture(t)
 	usual, open, raced := f.queue(0), f.hold(f.queue(0), insertCall), f.queue(0)
 	transactions := 0
@@ -189,7 +193,9 @@ func TestC14GroupYieldsToConcurrentUseOfClaimID(t *testing.T) {
 }
 
 // Concurrent claims share transactions, and a queue whose claim fails does not fail the others.
-func TestA15ConcurrentClaimsShareTransactions(t *testing.T) {
+//
+// Rules: A15
+func TestClaimShared_ConcurrentClaimsShareTransactions(t *testing.T) {
 	f := newFixture(t)
 	const rounds = 50
 	claims := make([]storage.ClaimParams, 16)

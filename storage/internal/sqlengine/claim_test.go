@@ -14,7 +14,9 @@ import (
 
 // The segments cover the whole ready set, except for the rows that precede each priority's scan
 // cursor.
-func TestC12SegmentsFollowScanCursors(t *testing.T) {
+//
+// Rules: C12
+func TestClaim_SegmentsFollowScanCursors(t *testing.T) {
 	const first, last = math.MinInt32 - 1, math.MaxInt32 + 1
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	cursor := func(priority int32, ready time.Time) storage.ScanCursor {
@@ -37,7 +39,9 @@ func TestC12SegmentsFollowScanCursors(t *testing.T) {
 }
 
 // An INSERT is limited by rows and bytes but always includes at least one row.
-func TestE9InsertLimits(t *testing.T) {
+//
+// Rules: E9
+func TestClaim_InsertLimits(t *testing.T) {
 	rows := func(n, payload, attributes int) []MessageRow {
 		all := make([]MessageRow, n)
 		for i := range all {
@@ -65,7 +69,9 @@ func TestE9InsertLimits(t *testing.T) {
 
 // A claim may poll each priority with a statement of its own. If another claim moves a due message
 // to a priority that was already polled, the cursors must still stop at that message (C9).
-func TestC9FirstDueSurvivesLaterPolls(t *testing.T) {
+//
+// Rules: C9
+func TestClaim_FirstDueSurvivesLaterPolls(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	first := now.Add(-time.Hour)
 	k := claimer{res: storage.ClaimResult{Now: now}}

@@ -19,7 +19,7 @@ func (failingQuerier) QueryContext(context.Context, string, ...any) (*sql.Rows, 
 }
 
 // A failed id query must fail ListMessages instead of making the table appear empty.
-func TestListReportsFailedIDQuery(t *testing.T) {
+func TestInspect_ListReportsFailedIDQuery(t *testing.T) {
 	live := listSources(1<<storage.StatusReady, false)[0]
 	store := &Store{statements: map[statement]compiled{live.ids: {bind: func([]Arg) []any { return nil }}}}
 	c := &session{s: store, conn: poolConn{store, failingQuerier{}}}

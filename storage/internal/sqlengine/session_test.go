@@ -12,7 +12,7 @@ import (
 )
 
 // A connection that may have an open transaction must be closed, or its next user could commit it.
-func TestConnectionWithOpenTransactionIsDiscarded(t *testing.T) {
+func TestSession_ConnectionWithOpenTransactionIsDiscarded(t *testing.T) {
 	failed := errors.New("failed")
 	for _, c := range []struct {
 		name             string
@@ -88,7 +88,7 @@ func (unclassifiedErrors) ConnectionLimit(error) bool { return false }
 func (unclassifiedErrors) Redact(err error) error     { return err }
 
 // A missing or untyped nil argument must become a value that drivers reject.
-func TestPositionalBindsByName(t *testing.T) {
+func TestSession_PositionalBindsByName(t *testing.T) {
 	text, bind, err := Positional("SELECT :a, ':a', `:b`, :b_2, :a FROM t WHERE x = 'it''s :c'")
 	require.NoError(t, err)
 	require.Equal(t, "SELECT ?, ':a', `:b`, ?, ? FROM t WHERE x = 'it''s :c'", text)

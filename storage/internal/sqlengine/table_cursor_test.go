@@ -10,7 +10,9 @@ import (
 )
 
 // The cursor skips deleted rows but never an existing row or a recently allocated id (E12, W7).
-func TestE12CursorSkipsOnlyDeletedRows(t *testing.T) {
+//
+// Rules: E12
+func TestTableCursor_CursorSkipsOnlyDeletedRows(t *testing.T) {
 	at := time.Now()
 	b := newTableCursor()
 	b.now = func() time.Time { return at }
@@ -39,7 +41,9 @@ func TestE12CursorSkipsOnlyDeletedRows(t *testing.T) {
 }
 
 // The cursor misses no row when transactions commit out of order or roll back at random.
-func TestE12CursorWithRandomCommitOrder(t *testing.T) {
+//
+// Rules: E12
+func TestTableCursor_CursorWithRandomCommitOrder(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	b := newTableCursor()
 	at := time.Now()
@@ -97,7 +101,9 @@ func TestE12CursorWithRandomCommitOrder(t *testing.T) {
 }
 
 // After a restore, new rows get ids that the cursor has already passed.
-func TestI6CursorFollowsIDsBack(t *testing.T) {
+//
+// Rules: I6
+func TestTableCursor_CursorFollowsIDsBack(t *testing.T) {
 	at := time.Now()
 	b := newTableCursor()
 	b.now = func() time.Time { return at }

@@ -14,7 +14,9 @@ import (
 )
 
 // No SQL file may refer to the default schema in a form that Rewrite does not recognize.
-func TestD13EveryFileIsRewritten(t *testing.T) {
+//
+// Rules: D13
+func TestSchema_EveryFileIsRewritten(t *testing.T) {
 	// The word "queuebox" may remain in comments, setting names and error prefixes.
 	allowed := regexp.MustCompile(`--.*|(set_config|current_setting)\('queuebox\.|'queuebox: `)
 	leftover := regexp.MustCompile(`.*(\bqueuebox\b[^-]|74207420).*`)

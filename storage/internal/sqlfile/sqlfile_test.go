@@ -87,7 +87,7 @@ WITH (HINT)
 	}, got)
 }
 
-func TestStatementFragmentRewritesEveryStatement(t *testing.T) {
+func TestSqlfile_StatementFragmentRewritesEveryStatement(t *testing.T) {
 	got, err := sqlfile.Load(nil, file(`-- name: get
 SELECT {{top 1}} id FROM app.message
 {{top 1}}
@@ -101,7 +101,7 @@ SELECT {{top 1}} id FROM app.message
 	require.Equal(t, map[string]string{"get": "SELECT id FROM message;"}, got)
 }
 
-func TestLoadRejectsUnknownAndRepeatedNames(t *testing.T) {
+func TestSqlfile_LoadRejectsUnknownAndRepeatedNames(t *testing.T) {
 	for _, source := range []string{`{{wrong}}`, `{{template "wrong"}}`, `{{state.wrong}}`, `{{pick "wrong" "a" "b"}}`, "-- name: wrong\n-- name: wrong\n"} {
 		_, err := sqlfile.Load(nil, file("-- name: broken\n"+source))
 		require.ErrorContains(t, err, "feature.sql")

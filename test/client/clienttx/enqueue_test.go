@@ -25,7 +25,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-func TestK14EnqueueStoresEveryFieldInANewQueue(t *testing.T) {
+// Rules: K14
+func TestEnqueue_StoresEveryFieldInANewQueue(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		full := queuebox.NewMessage{
 			Payload: []byte("full\x00\xff"), ContentType: "text/plain", Attributes: map[string]string{"a": `"<東京>"\`},
@@ -63,7 +64,8 @@ func TestK14EnqueueStoresEveryFieldInANewQueue(t *testing.T) {
 	})
 }
 
-func TestK14AnEnqueueOnAPoolCommitsAllItsMessagesOrNone(t *testing.T) {
+// Rules: K14
+func TestEnqueue_AnEnqueueOnAPoolCommitsAllItsMessagesOrNone(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		ctx := t.Context()
 		// Insert bypasses the client's checks, so that the database refuses the second message.
@@ -87,7 +89,7 @@ func TestK14AnEnqueueOnAPoolCommitsAllItsMessagesOrNone(t *testing.T) {
 	})
 }
 
-func TestTheDatabaseNamesAnInvalidArgument(t *testing.T) {
+func TestEnqueue_TheDatabaseNamesAnInvalidArgument(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		requireInvalid := func(field string, err error) {
 			t.Helper()
@@ -112,7 +114,8 @@ func TestTheDatabaseNamesAnInvalidArgument(t *testing.T) {
 	})
 }
 
-func TestE12_RefusedEnqueueKeepsTheRowsAndAddsNoMessage(t *testing.T) {
+// Rules: E12
+func TestEnqueue_RefusedEnqueueKeepsTheRowsAndAddsNoMessage(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		ctx := t.Context()
 		first := queuebox.NewMessage{IdempotencyKey: "first"}
@@ -137,7 +140,7 @@ func TestE12_RefusedEnqueueKeepsTheRowsAndAddsNoMessage(t *testing.T) {
 	})
 }
 
-func TestAnUnmigratedDatabaseNamesTheRemedy(t *testing.T) {
+func TestEnqueue_AnUnmigratedDatabaseNamesTheRemedy(t *testing.T) {
 	check := func(t *testing.T, driver, source string, dialect sqltx.Dialect) {
 		t.Helper()
 		db, err := sql.Open(driver, source)
@@ -158,7 +161,7 @@ func TestAnUnmigratedDatabaseNamesTheRemedy(t *testing.T) {
 	})
 }
 
-func TestPgxUsesANamedSchemaAndTracer(t *testing.T) {
+func TestEnqueue_PgxUsesANamedSchemaAndTracer(t *testing.T) {
 	databaseURL := testdb.Postgres(t)
 	store, err := postgres.Open(t.Context(), postgres.Config{URL: databaseURL + "&schema=jobs", Migrate: true})
 	require.NoError(t, err)
@@ -185,7 +188,7 @@ func TestPgxUsesANamedSchemaAndTracer(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestMySQLUsesANamedDatabase(t *testing.T) {
+func TestEnqueue_MySQLUsesANamedDatabase(t *testing.T) {
 	databaseURL := testdb.MySQL(t)
 	store, err := mysql.Open(t.Context(), mysql.Config{URL: databaseURL, Migrate: true})
 	require.NoError(t, err)
@@ -217,7 +220,7 @@ func TestMySQLUsesANamedDatabase(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestDialectOfRecognizesTheDrivers(t *testing.T) {
+func TestEnqueue_DialectOfRecognizesTheDrivers(t *testing.T) {
 	for driver, want := range map[string]sqltx.Dialect{"pgx": sqltx.Postgres, "mysql": sqltx.MySQL, "sqlserver": sqltx.SQLServer, "sqlite": sqltx.SQLite} {
 		db, err := sql.Open(driver, "") // does not connect
 		require.NoError(t, err)
@@ -237,7 +240,8 @@ func TestDialectOfRecognizesTheDrivers(t *testing.T) {
 	require.Equal(t, sqltx.SQLite, got)
 }
 
-func TestK14SeveralMessagesNeedATransactionOrAPool(t *testing.T) {
+// Rules: K14
+func TestEnqueue_SeveralMessagesNeedATransactionOrAPool(t *testing.T) {
 	conn, err := applicationDB(t).Conn(t.Context())
 	require.NoError(t, err)
 	defer func() { _ = conn.Close() }()

@@ -32,7 +32,9 @@ const (
 )
 
 // The subtests share one database per engine, because creating it takes longer than they do.
-func TestCF1_CF2_CF4_CF5_CF6_CF7_ClaimForms(t *testing.T) {
+//
+// Rules: CF1, CF2, CF4, CF5, CF6, CF7
+func TestForms_ClaimForms(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		t.Parallel()
 		run := func(name string, test func(*testing.T, testQueue)) {
@@ -613,7 +615,8 @@ func crashOnSecondStream(t *testing.T, q testQueue) {
 	require.Error(t, receive(t, ended))
 }
 
-func TestCF7_AdvisoryLockRefusesAPoolerThatSharesSessions(t *testing.T) {
+// Rules: CF7
+func TestForms_AdvisoryLockRefusesAPoolerThatSharesSessions(t *testing.T) {
 	onPostgres(t, func(t *testing.T, w *fixture) {
 		t.Parallel()
 		q := w.create(t, &queueboxv1.Queue{Queue: "q"})

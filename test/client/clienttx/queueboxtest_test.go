@@ -25,7 +25,7 @@ func applicationDB(t *testing.T) *sql.DB {
 	return db
 }
 
-func TestRunSupportsAHandlerThatCompletesInItsTransaction(t *testing.T) {
+func TestQueueboxtest_RunSupportsAHandlerThatCompletesInItsTransaction(t *testing.T) {
 	db := applicationDB(t)
 	q := queuebox.NewResultQueue[int, string](nil, "q")
 	ship := func(ctx context.Context, job *queuebox.Job[int]) (string, error) {
@@ -61,7 +61,7 @@ func TestRunSupportsAHandlerThatCompletesInItsTransaction(t *testing.T) {
 	require.Equal(t, "17", rows)
 }
 
-func TestASQLRecorderHasOnlyCommittedMessages(t *testing.T) {
+func TestQueueboxtest_ASQLRecorderHasOnlyCommittedMessages(t *testing.T) {
 	db := applicationDB(t)
 	recorder := queueboxtest.NewSQLRecorder(t, db)
 	q := queuebox.NewQueue[int](recorder.Client, "q")

@@ -15,7 +15,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-func TestE12_SettlementCommitsWithApplicationRows(t *testing.T) {
+// Rules: E12
+func TestSettle_SettlementCommitsWithApplicationRows(t *testing.T) {
 	onAllEngines(t, everySettlement)
 }
 
@@ -55,7 +56,8 @@ func everySettlement(t *testing.T, w *fixture) {
 	}
 }
 
-func TestS14_CancelledHandleSettlesWithItsOwnContext(t *testing.T) {
+// Rules: S14
+func TestSettle_CancelledHandleSettlesWithItsOwnContext(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		t.Helper()
 		id := w.put(t)
@@ -69,7 +71,8 @@ func TestS14_CancelledHandleSettlesWithItsOwnContext(t *testing.T) {
 	})
 }
 
-func TestE12_FailedWorkKeepsClaim(t *testing.T) {
+// Rules: E12
+func TestSettle_FailedWorkKeepsClaim(t *testing.T) {
 	onAllEngines(t, workFails)
 }
 
@@ -114,7 +117,8 @@ var endings = []struct {
 
 func (w *fixture) isPostgres() bool { return w.name == "pgxtx" || w.name == "sqltx/pgx" }
 
-func TestK17_CallbackThatEndsItsTransactionFails(t *testing.T) {
+// Rules: K17
+func TestSettle_CallbackThatEndsItsTransactionFails(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		for n, e := range endings {
 			id := w.put(t)
@@ -142,7 +146,8 @@ func TestK17_CallbackThatEndsItsTransactionFails(t *testing.T) {
 	})
 }
 
-func TestK17_NilCallbackIsNotGuarded(t *testing.T) {
+// Rules: K17
+func TestSettle_NilCallbackIsNotGuarded(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		if w.cut != nil {
 			w.cut.CutAt(proxy.BeforeRequest, func(s proxy.Statement) bool { return strings.Contains(s.SQL, "queuebox_guard") })
@@ -154,7 +159,8 @@ func TestK17_NilCallbackIsNotGuarded(t *testing.T) {
 	})
 }
 
-func TestE12_LostClaimWritesNothing(t *testing.T) {
+// Rules: E12
+func TestSettle_LostClaimWritesNothing(t *testing.T) {
 	onAllEngines(t, lostClaim)
 }
 
@@ -180,7 +186,9 @@ func lostClaim(t *testing.T, w *fixture) {
 
 // The transaction's row lock protects the claim even after the lease expires, so the client must
 // not cancel the callback's context.
-func TestK2_TransactionMayOutlastLease(t *testing.T) {
+//
+// Rules: K2
+func TestSettle_TransactionMayOutlastLease(t *testing.T) {
 	onAllEngines(t, leaseEnds)
 }
 
@@ -215,7 +223,8 @@ func leaseEnds(t *testing.T, w *fixture) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, w.state(t, id))
 }
 
-func TestE12_SerializationFailureRerunsWork(t *testing.T) {
+// Rules: E12
+func TestSettle_SerializationFailureRerunsWork(t *testing.T) {
 	onPostgres(t, func(t *testing.T, w *fixture) {
 		w.exec(t, "CREATE TABLE stock (n integer)")
 		w.exec(t, "INSERT INTO stock VALUES (10)")
@@ -240,7 +249,9 @@ func TestE12_SerializationFailureRerunsWork(t *testing.T) {
 
 // MySQL reports contention as a lock wait timeout, which must be retried like a serialization
 // failure.
-func TestE12_LockTimeoutRerunsWork(t *testing.T) {
+//
+// Rules: E12
+func TestSettle_LockTimeoutRerunsWork(t *testing.T) {
 	onMySQL(t, func(t *testing.T, w *fixture) {
 		w.exec(t, "CREATE TABLE stock (n integer)")
 		w.exec(t, "INSERT INTO stock VALUES (10)")
@@ -263,7 +274,9 @@ func TestE12_LockTimeoutRerunsWork(t *testing.T) {
 
 // The connection breaks during COMMIT. Whether or not that COMMIT succeeded, the application's rows
 // and the settlement must be written exactly once.
-func TestD8_UnconfirmedCommit(t *testing.T) {
+//
+// Rules: D8
+func TestSettle_UnconfirmedCommit(t *testing.T) {
 	for _, when := range []struct {
 		name  string
 		point proxy.Moment

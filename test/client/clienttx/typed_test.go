@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/server/servertest"
 )
 
-func TestF4_F6_FollowUpInheritsAClosedBatch(t *testing.T) {
+// Rules: F4, F6
+func TestTyped_FollowUpInheritsAClosedBatch(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		ctx := t.Context()
 		admin := queueboxv1.NewAdminServiceClient(w.client.Conn())
@@ -39,7 +40,8 @@ func TestF4_F6_FollowUpInheritsAClosedBatch(t *testing.T) {
 	})
 }
 
-func TestE12_TypedJobCommitsItsResultAndFollowUps(t *testing.T) {
+// Rules: E12
+func TestTyped_JobCommitsItsResultAndFollowUps(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

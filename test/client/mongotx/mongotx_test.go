@@ -33,7 +33,8 @@ type fixture struct {
 	admin queueboxv1.AdminServiceClient
 }
 
-func TestE12(t *testing.T) {
+// Rules: E12
+func TestTransactions(t *testing.T) {
 	t.Parallel()
 	url := testdb.MongoDB(t)
 	f := &fixture{db: connect(t, url)}

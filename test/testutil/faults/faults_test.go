@@ -41,7 +41,7 @@ func ready(t *testing.T, s storage.Store, q storage.Queue) int64 {
 	return stats.Ready
 }
 
-func TestForwardsByDefault(t *testing.T) {
+func TestFaults_ForwardsByDefault(t *testing.T) {
 	s, q := open(t)
 	require.NoError(t, enqueue(t.Context(), s, q))
 	require.EqualValues(t, 1, ready(t, s, q))
@@ -50,7 +50,7 @@ func TestForwardsByDefault(t *testing.T) {
 	require.Equal(t, 3, s.Calls(faults.Any), "create queue, enqueue, stats")
 }
 
-func TestRefuseDoesNotForward(t *testing.T) {
+func TestFaults_RefuseDoesNotForward(t *testing.T) {
 	s, q := open(t)
 	s.Inject(faults.Enqueue, faults.Fault{Refuse: true, Times: 2})
 	for range 2 {
@@ -63,7 +63,7 @@ func TestRefuseDoesNotForward(t *testing.T) {
 	require.EqualValues(t, 1, ready(t, s, q))
 }
 
-func TestLoseForwardsAndCutDoesNot(t *testing.T) {
+func TestFaults_LoseForwardsAndCutDoesNot(t *testing.T) {
 	s, q := open(t)
 	s.Inject(faults.Enqueue, faults.Fault{DropResponse: true})
 	require.ErrorIs(t, enqueue(t.Context(), s, q), storage.ErrOutcomeUnknown)
@@ -75,7 +75,7 @@ func TestLoseForwardsAndCutDoesNot(t *testing.T) {
 	require.NoError(t, enqueue(t.Context(), s, q))
 }
 
-func TestErrWithAfterAndAny(t *testing.T) {
+func TestFaults_ErrWithAfterAndAny(t *testing.T) {
 	s, q := open(t)
 	broken := errors.New("broken")
 	s.Inject(faults.Any, faults.Fault{Err: broken, After: 1, Times: 1})
@@ -90,7 +90,7 @@ func TestErrWithAfterAndAny(t *testing.T) {
 	require.NoError(t, enqueue(t.Context(), s, q))
 }
 
-func TestHangEndsOnCancel(t *testing.T) {
+func TestFaults_HangEndsOnCancel(t *testing.T) {
 	s, q := open(t)
 	arrived := make(chan struct{})
 	s.Inject(faults.Settle, faults.Fault{Hang: true, OnCall: func() { close(arrived) }})
@@ -109,7 +109,7 @@ func TestHangEndsOnCancel(t *testing.T) {
 	require.NoError(t, enqueue(t.Context(), s, q), "other methods are unaffected")
 }
 
-func TestDelayEndsOnDeadline(t *testing.T) {
+func TestFaults_DelayEndsOnDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := faults.Wrap(nil)
 		s.Inject(faults.Ready, faults.Fault{Delay: time.Minute, Refuse: true})
@@ -126,7 +126,7 @@ func TestDelayEndsOnDeadline(t *testing.T) {
 	})
 }
 
-func TestDelayAfterLosesResultOnCancel(t *testing.T) {
+func TestFaults_DelayAfterLosesResultOnCancel(t *testing.T) {
 	s, q := open(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	s.Inject(faults.Enqueue, faults.Fault{DelayAfter: time.Hour})

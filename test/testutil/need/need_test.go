@@ -16,7 +16,7 @@ type recorder struct{ testing.TB }
 func (recorder) Fatalf(string, ...any) { panic("fail") }
 func (recorder) Skipf(string, ...any)  { panic("skip") }
 
-func TestMissingProgramFailsOnlyIfRequired(t *testing.T) {
+func TestNeed_MissingProgramFailsOnlyIfRequired(t *testing.T) {
 	need.Slow(t, "need.Program skips under -short")
 	t.Setenv(need.EnvMissing, "")
 	for required, want := range map[string]string{
@@ -31,7 +31,7 @@ func TestMissingProgramFailsOnlyIfRequired(t *testing.T) {
 	}
 }
 
-func TestSkipForAMissingComponentIsNoted(t *testing.T) {
+func TestNeed_SkipForAMissingComponentIsNoted(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "missing")
 	t.Setenv(need.EnvMissing, name)
 	t.Setenv(need.EnvRequire, "")
@@ -43,7 +43,7 @@ func TestSkipForAMissingComponentIsNoted(t *testing.T) {
 	require.Equal(t, "kafka\nmongodb\n", string(noted))
 }
 
-func TestEngineSkipsOnlyIfOthersAreListed(t *testing.T) {
+func TestNeed_EngineSkipsOnlyIfOthersAreListed(t *testing.T) {
 	t.Setenv(need.EnvRequire, "all")
 	t.Setenv(need.EnvEngines, "sqlite,mysql")
 	require.PanicsWithValue(t, "skip", func() { need.Engine(recorder{t}, "postgres") })
@@ -52,7 +52,7 @@ func TestEngineSkipsOnlyIfOthersAreListed(t *testing.T) {
 	require.NotPanics(t, func() { need.Engine(recorder{t}, "postgres") })
 }
 
-func TestNameWithoutItsSuffixFails(t *testing.T) {
+func TestNeed_NameWithoutItsSuffixFails(t *testing.T) {
 	require.PanicsWithValue(t, "fail", func() { need.NoRace(recorder{t}, "") })
 	require.PanicsWithValue(t, "fail", func() { need.FullSize(recorder{t}, "") })
 }

@@ -65,7 +65,7 @@ func roundTrip(t *testing.T, c net.Conn, text string) error {
 	return nil
 }
 
-func TestProxyForwardsAndCuts(t *testing.T) {
+func TestProxy_ForwardsAndCuts(t *testing.T) {
 	p := proxy.New(t, echo(t))
 	a, b := dial(t, p.Addr()), dial(t, p.Addr())
 	require.NoError(t, roundTrip(t, a, "one"))
@@ -94,7 +94,7 @@ func TestProxyRefuses(t *testing.T) {
 	require.NoError(t, roundTrip(t, dial(t, p.Addr()), "four"))
 }
 
-func TestProxyBlackHoleSuspendsForwarding(t *testing.T) {
+func TestProxy_BlackHoleSuspendsForwarding(t *testing.T) {
 	p := proxy.New(t, echo(t))
 	c := dial(t, p.Addr())
 	require.NoError(t, roundTrip(t, c, "one"))
@@ -161,7 +161,7 @@ func database(t *testing.T, got chan<- string) string {
 	})
 }
 
-func TestCutterCutsBetweenStatementAndResponse(t *testing.T) {
+func TestProxy_CutterCutsBetweenStatementAndResponse(t *testing.T) {
 	isCommit := func(s proxy.Statement) bool { return strings.EqualFold(s.SQL, "commit") }
 	for name, tc := range map[string]struct {
 		at      proxy.Moment
@@ -272,7 +272,7 @@ func mysqlDatabase(t *testing.T, got chan<- string) string {
 	})
 }
 
-func TestCutterReadsMySQL(t *testing.T) {
+func TestProxy_CutterReadsMySQL(t *testing.T) {
 	isCommit := func(s proxy.Statement) bool {
 		return strings.EqualFold(s.SQL, "commit") && s.InTransaction && s.Contains("INSERT")
 	}

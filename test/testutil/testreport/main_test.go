@@ -48,7 +48,7 @@ func TestReport(t *testing.T) {
 	require.False(t, run(strings.NewReader(""), t.Output(), options{}), "a run without tests must fail")
 }
 
-func TestBriefReportEndsWithACountAndTheVerdict(t *testing.T) {
+func TestTestreport_BriefReportEndsWithACountAndTheVerdict(t *testing.T) {
 	const events = `{"Action":"pass","Package":"p","Test":"A"}
 {"Action":"pass","Package":"p","Test":"B"}
 {"Action":"skip","Package":"p","Test":"C"}

@@ -11,7 +11,7 @@ import (
 // Payloads must not contain repeated sequences, because PostgreSQL would compress them. A
 // general-purpose compressor can still shrink random base64 text to 75% by entropy coding, which
 // PostgreSQL does not use.
-func TestBodiesCannotBeCompressed(t *testing.T) {
+func TestBodies_CannotBeCompressed(t *testing.T) {
 	b := newBodies(4096, nil)
 	first, second := b.bytes(), b.bytes()
 	require.Len(t, first, 4096)

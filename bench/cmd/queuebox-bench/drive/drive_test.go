@@ -23,7 +23,7 @@ func TestPercentiles(t *testing.T) {
 }
 
 // Work before Open and after Close is not measured.
-func TestMeterCountsWithinTheWindow(t *testing.T) {
+func TestDrive_MeterCountsWithinTheWindow(t *testing.T) {
 	m := &Meter{}
 	m.Done(5)
 	m.Took(StepClaim, time.Now())
@@ -43,7 +43,7 @@ func TestMeterCountsWithinTheWindow(t *testing.T) {
 
 // To keep the backlog constant, producers must block until workers complete messages, and workers
 // must block until producers enqueue more.
-func TestBalanceKeepsTheBacklog(t *testing.T) {
+func TestDrive_BalanceKeepsTheBacklog(t *testing.T) {
 	b := newBalance(10)
 	ctx := t.Context()
 	ended, cancel := context.WithCancel(ctx)
@@ -59,7 +59,7 @@ func TestBalanceKeepsTheBacklog(t *testing.T) {
 	require.NoError(t, b.start(ctx, 6))
 }
 
-func TestOrdersHaveTheRequestedSize(t *testing.T) {
+func TestDrive_OrdersHaveTheRequestedSize(t *testing.T) {
 	for _, order := range Orders(2048) {
 		text, err := json.Marshal(event{Key: newUUID(), Order: order})
 		require.NoError(t, err)
@@ -68,7 +68,7 @@ func TestOrdersHaveTheRequestedSize(t *testing.T) {
 }
 
 // The delay before a retry must not count as latency.
-func TestProductionMeasuresFirstAttempts(t *testing.T) {
+func TestDrive_ProductionMeasuresFirstAttempts(t *testing.T) {
 	p := &production{meter: &Meter{}, began: time.Now()}
 	p.meter.Open()
 	require.NoError(t, p.handle(&event{}, 1))
@@ -78,7 +78,7 @@ func TestProductionMeasuresFirstAttempts(t *testing.T) {
 	require.Equal(t, 2, p.meter.Result().Steps[StepStart].Count)
 }
 
-func TestRunGroupStopsOnFirstFailure(t *testing.T) {
+func TestDrive_RunGroupStopsOnFirstFailure(t *testing.T) {
 	broken := errors.New("broken")
 	err := runGroup(t.Context(), 3, func(ctx context.Context, i int) error {
 		if i == 1 {
@@ -99,7 +99,7 @@ func TestRunGroupStopsOnFirstFailure(t *testing.T) {
 	require.NoError(t, err, "cancellation is not a failure")
 }
 
-func TestWindowExcludesTheWarmup(t *testing.T) {
+func TestDrive_WindowExcludesTheWarmup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		m, s := &Meter{}, Spec{Warmup: 2500 * time.Millisecond, Window: 3 * time.Second}

@@ -33,7 +33,7 @@ func fakeProduction(app *fakeApp) *production {
 	return &production{Profile: profile, meter: &Meter{}, began: time.Now(), instances: []application{app}}
 }
 
-func TestFillDelayedSpreadsTheMessages(t *testing.T) {
+func TestSteady_FillDelayedSpreadsTheMessages(t *testing.T) {
 	var mu sync.Mutex
 	stored := map[int]int{}
 	p := fakeProduction(&fakeApp{delayed: func(queue, n int) {
@@ -47,7 +47,7 @@ func TestFillDelayedSpreadsTheMessages(t *testing.T) {
 
 // A stall must show in the backlog and the latency, but not in the number of calls in progress.
 // Failures must not end the run, and each sample must forget the earlier ones.
-func TestSteadySurvivesAStallAndFailures(t *testing.T) {
+func TestSteady_SurvivesAStallAndFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		app := &fakeApp{}
 		p := fakeProduction(app)

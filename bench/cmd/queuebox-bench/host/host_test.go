@@ -11,7 +11,7 @@ import (
 )
 
 // Stop kills a process that ignores the signal.
-func TestStopKillsAfterTimeout(t *testing.T) {
+func TestHost_StopKillsAfterTimeout(t *testing.T) {
 	p, err := Start("stubborn", exec.Command("sh", "-c", "trap '' TERM; echo ready >&2; while :; do sleep 1; done"))
 	require.NoError(t, err)
 	require.NoError(t, p.WaitUntil(t.Context(), func(context.Context) bool { return p.output.String() != "" }))
@@ -25,14 +25,14 @@ func TestStopKillsAfterTimeout(t *testing.T) {
 	p.Stop(syscall.SIGTERM, time.Second) // stopping twice is harmless
 }
 
-func TestWaitUntilEndsWithTheProcess(t *testing.T) {
+func TestHost_WaitUntilEndsWithTheProcess(t *testing.T) {
 	p, err := Start("short", exec.Command("sh", "-c", "echo no such luck >&2; exit 3"))
 	require.NoError(t, err)
 	err = p.WaitUntil(t.Context(), func(context.Context) bool { return false })
 	require.ErrorContains(t, err, "no such luck")
 }
 
-func TestTailKeepsTheEnd(t *testing.T) {
+func TestHost_TailKeepsTheEnd(t *testing.T) {
 	var w tail
 	for range 3000 {
 		_, err := w.Write([]byte("line\n"))

@@ -45,7 +45,7 @@ func TestMedian(t *testing.T) {
 
 // Each ratio must compare two results from the same round, so that changes in machine speed cancel
 // out. In the sample report, the machine is faster in the second round.
-func TestRatiosArePerRound(t *testing.T) {
+func TestReport_RatiosArePerRound(t *testing.T) {
 	m := sample().Measure("throughput")
 	r, ok := Compare(m.Contender("queuebox"), m.Contender("river"), Rate)
 	require.True(t, ok)
@@ -59,7 +59,7 @@ func TestRatiosArePerRound(t *testing.T) {
 	require.False(t, ok, "windows of different rounds are not compared")
 }
 
-func TestPerMessageFigures(t *testing.T) {
+func TestReport_PerMessageFigures(t *testing.T) {
 	w := window(1, 1000)
 	require.InDelta(t, 500, ClientCPU(&w), 1e-9)
 	require.InDelta(t, 1000, AllCPU(&w), 1e-9)
@@ -81,7 +81,7 @@ func TestNumber(t *testing.T) {
 	}
 }
 
-func TestSaveAndLoad(t *testing.T) {
+func TestReport_SaveAndLoad(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "r.json")
 	empty, err := Load(path)
 	require.NoError(t, err)
@@ -114,7 +114,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
-func TestChartShowsTheBestContenderFirst(t *testing.T) {
+func TestReport_ChartShowsTheBestContenderFirst(t *testing.T) {
 	r := &Report{Measures: []Measure{{Name: "transactions", Contenders: []Contender{
 		{Name: "queuebox", Title: "QueueBox", Windows: []Window{window(1, 1000)}},
 		{Name: "river", Title: "River <1>", Windows: []Window{window(1, 2000)}},

@@ -22,7 +22,7 @@ func steadyRun(name string) *SteadyRun {
 	return run
 }
 
-func TestSteadySummaryByPhase(t *testing.T) {
+func TestSteady_SummaryByPhase(t *testing.T) {
 	run := steadyRun("river")
 	run.Samples[5].P99 = 0
 	var out strings.Builder
@@ -41,7 +41,7 @@ func TestSteadySummaryByPhase(t *testing.T) {
 	}, rows[2:])
 }
 
-func TestSteadyRunReplacesOnlyItsOwnSystem(t *testing.T) {
+func TestSteady_RunReplacesOnlyItsOwnSystem(t *testing.T) {
 	dir := t.TempDir()
 	path, again := filepath.Join(dir, "steady.json"), steadyRun("queuebox")
 	again.Samples = again.Samples[:2]

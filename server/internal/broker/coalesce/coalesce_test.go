@@ -210,7 +210,8 @@ func message(key string, content byte) storage.NewMessage {
 	return storage.NewMessage{QueueID: 1, IdempotencyKey: key, ContentHash: [32]byte{content}}
 }
 
-func TestE9EachCallGetsItsOwnResults(t *testing.T) {
+// Rules: E9
+func TestCoalesce_EachCallGetsItsOwnResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()
 		b := newBatcher(t, f)
@@ -231,7 +232,8 @@ func TestE9EachCallGetsItsOwnResults(t *testing.T) {
 	})
 }
 
-func TestE3RefusalFailsOnlyItsCall(t *testing.T) {
+// Rules: E3
+func TestCoalesce_RefusalFailsOnlyItsCall(t *testing.T) {
 	member, callback := message("a", 1), message("b", 1)
 	member.Batch.Key = "closed"
 	callback.AfterBatch = "unknown"
@@ -293,7 +295,8 @@ func TestE3RefusalFailsOnlyItsCall(t *testing.T) {
 	}
 }
 
-func TestE6LockedKeyDoesNotBlockOtherCalls(t *testing.T) {
+// Rules: E6
+func TestCoalesce_LockedKeyDoesNotBlockOtherCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()
 		f.lockedKeys["locked"] = true
@@ -329,7 +332,9 @@ func TestE6LockedKeyDoesNotBlockOtherCalls(t *testing.T) {
 
 // 200 enqueues with locked idempotency keys arrive mixed with 200 unrelated enqueues. A second
 // round simulates the clients' retries.
-func TestE6ManyLockedKeysDoNotBlockOtherCalls(t *testing.T) {
+//
+// Rules: E6
+func TestCoalesce_ManyLockedKeysDoNotBlockOtherCalls(t *testing.T) {
 	for name, noFindLocked := range map[string]bool{"with FindLocked": false, "without FindLocked": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -395,7 +400,8 @@ func settlementAt(position int64) storage.Settlement {
 	return storage.Settlement{Ref: storage.Ref{QueueID: 1, Position: position}, Action: storage.ActionComplete}
 }
 
-func TestS13LockedRowDoesNotBlockOtherCalls(t *testing.T) {
+// Rules: S13
+func TestCoalesce_LockedRowDoesNotBlockOtherCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()
 		f.lockedRows[4] = true
@@ -443,7 +449,8 @@ func TestS13LockedRowDoesNotBlockOtherCalls(t *testing.T) {
 	})
 }
 
-func TestS11MixedSettlementsUseSeparateLanes(t *testing.T) {
+// Rules: S11
+func TestCoalesce_MixedSettlementsUseSeparateLanes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()
 		b := newBatcher(t, f)
@@ -466,7 +473,7 @@ func TestS11MixedSettlementsUseSeparateLanes(t *testing.T) {
 	})
 }
 
-func TestDisabledRunsOneCallPerBatch(t *testing.T) {
+func TestCoalesce_DisabledRunsOneCallPerBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()
 		b := newBatcher(t, f, func(c *Config) { c.Disabled = true })
@@ -481,7 +488,7 @@ func TestDisabledRunsOneCallPerBatch(t *testing.T) {
 	})
 }
 
-func TestCloseFailsPendingCalls(t *testing.T) {
+func TestCoalesce_CloseFailsPendingCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()
 		b := newBatcher(t, f)
@@ -510,7 +517,9 @@ func TestLaneNames(t *testing.T) {
 
 // Blocked enqueues use up the limit on concurrent lock waits. A settlement whose ordering key is
 // locked must queue behind them, but the other calls in its batch must not be delayed.
-func TestE6KeyWaitsShareOneLimit(t *testing.T) {
+//
+// Rules: E6
+func TestCoalesce_KeyWaitsShareOneLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()
 		f.lockedKeys["locked"], f.lockedOrderingKey = true, 33
@@ -545,7 +554,9 @@ func TestE6KeyWaitsShareOneLimit(t *testing.T) {
 }
 
 // Another replica takes a second to commit the first of many enqueues with one idempotency key.
-func TestE2DuplicatesOutlastASlowCommit(t *testing.T) {
+//
+// Rules: E2
+func TestCoalesce_DuplicatesOutlastASlowCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeStore()
 		f.unlocked = map[string]chan struct{}{"other": make(chan struct{}), "key": make(chan struct{})}

@@ -115,7 +115,7 @@ func (l *testLane) call(ctx context.Context, key flowKey, size weight, call int)
 
 func one(bytes int64) weight { return weight{items: 1, bytes: bytes} }
 
-func TestIdleLaneRunsOnCallerGoroutine(t *testing.T) {
+func TestLane_IdleLaneRunsOnCallerGoroutine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		start := time.Now()
@@ -140,7 +140,7 @@ func (secondPacer) Pace(_ context.Context, queueID int64) {
 	}
 }
 
-func TestCallsJoinABatchWhileItIsPaced(t *testing.T) {
+func TestLane_CallsJoinABatchWhileItIsPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t, func(c *laneConfig[int]) { c.perQueue, c.pacer = true, secondPacer{} })
 		start := time.Now()
@@ -154,7 +154,7 @@ func TestCallsJoinABatchWhileItIsPaced(t *testing.T) {
 	})
 }
 
-func TestQueuedCallsFormOneBatchInOrder(t *testing.T) {
+func TestLane_QueuedCallsFormOneBatchInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)
@@ -174,7 +174,7 @@ func TestQueuedCallsFormOneBatchInOrder(t *testing.T) {
 	})
 }
 
-func TestBatchSizeLimits(t *testing.T) {
+func TestLane_BatchSizeLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)
@@ -186,7 +186,7 @@ func TestBatchSizeLimits(t *testing.T) {
 	})
 }
 
-func TestFlowsShareABatch(t *testing.T) {
+func TestLane_FlowsShareABatch(t *testing.T) {
 	for name, other := range map[string]flowKey{"connection": {queue: 1, conn: "b"}, "queue": {queue: 2, conn: "a"}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -213,7 +213,7 @@ func TestFlowsShareABatch(t *testing.T) {
 	}
 }
 
-func TestFairnessCountsItems(t *testing.T) {
+func TestLane_FairnessCountsItems(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)
@@ -247,7 +247,8 @@ func TestQueueLimits(t *testing.T) {
 	})
 }
 
-func TestD8BisectionIsolatesFailingCall(t *testing.T) {
+// Rules: D8
+func TestLane_BisectionIsolatesFailingCall(t *testing.T) {
 	for _, proof := range []error{storage.ErrRefused, storage.ErrQueueNotFound, storage.ErrLocked} {
 		t.Run(proof.Error(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -285,7 +286,8 @@ func TestD8BisectionIsolatesFailingCall(t *testing.T) {
 	}
 }
 
-func TestD8NoRerunWithoutProofOfRollback(t *testing.T) {
+// Rules: D8
+func TestLane_NoRerunWithoutProofOfRollback(t *testing.T) {
 	for _, err := range []error{storage.ErrOutcomeUnknown, storage.ErrUnavailable, storage.ErrSchema, errors.New("a defect")} {
 		t.Run(err.Error(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -302,7 +304,7 @@ func TestD8NoRerunWithoutProofOfRollback(t *testing.T) {
 	}
 }
 
-func TestCancelWithdrawsQueuedCall(t *testing.T) {
+func TestLane_CancelWithdrawsQueuedCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)
@@ -322,7 +324,7 @@ func TestCancelWithdrawsQueuedCall(t *testing.T) {
 	})
 }
 
-func TestCancelDoesNotAbortRunningBatch(t *testing.T) {
+func TestLane_CancelDoesNotAbortRunningBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		l.respond = func(ctx context.Context, _ []int) ([]disposition, error) {
@@ -343,7 +345,7 @@ func TestCancelDoesNotAbortRunningBatch(t *testing.T) {
 	})
 }
 
-func TestPanicFailsOnlyItsBatch(t *testing.T) {
+func TestLane_PanicFailsOnlyItsBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		l.respond = func(_ context.Context, calls []int) ([]disposition, error) {
@@ -362,7 +364,7 @@ func TestPanicFailsOnlyItsBatch(t *testing.T) {
 	})
 }
 
-func TestHungDatabaseTimesOutAllCalls(t *testing.T) {
+func TestLane_HungDatabaseTimesOutAllCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		l.respond = func(ctx context.Context, _ []int) ([]disposition, error) {
@@ -393,7 +395,7 @@ func TestHungDatabaseTimesOutAllCalls(t *testing.T) {
 	})
 }
 
-func TestLaneCloseFailsPendingCalls(t *testing.T) {
+func TestLane_CloseFailsPendingCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		base, end := context.WithCancel(t.Context())
@@ -413,7 +415,8 @@ func TestLaneCloseFailsPendingCalls(t *testing.T) {
 	})
 }
 
-func TestE6BlockedCallsLeaveTheBatch(t *testing.T) {
+// Rules: E6
+func TestLane_BlockedCallsLeaveTheBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		l.respond = func(_ context.Context, calls []int) ([]disposition, error) {
@@ -451,7 +454,9 @@ func TestE6BlockedCallsLeaveTheBatch(t *testing.T) {
 
 // Every call in a batch is blocked by a lock, so each part times out again when the lane splits and
 // reruns the batch. Later calls must not wait for those reruns.
-func TestE6BisectionDoesNotBlockLaterCalls(t *testing.T) {
+//
+// Rules: E6
+func TestLane_BisectionDoesNotBlockLaterCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)
@@ -499,7 +504,7 @@ func TestRerunOrder(t *testing.T) {
 	})
 }
 
-func TestConcurrentCallsRunAtMostOnce(t *testing.T) {
+func TestLane_ConcurrentCallsRunAtMostOnce(t *testing.T) {
 	l := newTestLane(t, func(c *laneConfig[int]) { c.maxQueued = weight{items: 40, bytes: 1 << 20} })
 	ran := map[int]int{}
 	l.respond = func(_ context.Context, calls []int) ([]disposition, error) {
@@ -582,7 +587,8 @@ func asPrincipal(ctx context.Context, name string) context.Context {
 	return gate.With(ctx, gate.User{Principal: &auth.Principal{Name: name}, Class: gate.General})
 }
 
-func TestA15PrincipalWithManyConnectionsGetsHalfOfALane(t *testing.T) {
+// Rules: A15
+func TestLane_PrincipalWithManyConnectionsGetsHalfOfALane(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)
@@ -598,7 +604,8 @@ func TestA15PrincipalWithManyConnectionsGetsHalfOfALane(t *testing.T) {
 	})
 }
 
-func TestA15ConnectionCannotFillItsPrincipalsShare(t *testing.T) {
+// Rules: A15
+func TestLane_ConnectionCannotFillItsPrincipalsShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, ctx := newTestLane(t), asPrincipal(t.Context(), "relay")
 		free := l.busy(t)
@@ -613,7 +620,8 @@ func TestA15ConnectionCannotFillItsPrincipalsShare(t *testing.T) {
 	})
 }
 
-func TestA15LargeCallsDoNotKeepTheirTurn(t *testing.T) {
+// Rules: A15
+func TestLane_LargeCallsDoNotKeepTheirTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
 		free := l.busy(t)

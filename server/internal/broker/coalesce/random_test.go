@@ -126,7 +126,9 @@ var errPanic = errors.New("a panic")
 
 // Callers cancel at random while statements fail in every way and the batcher closes. Every call
 // must return, no item may be applied twice, and each result must match what the store did.
-func TestD8RandomFailuresAndCancellations(t *testing.T) {
+//
+// Rules: D8
+func TestRandom_FailuresAndCancellations(t *testing.T) {
 	const callers, rounds = 40, 60
 	s := &flakyStore{done: map[int64]int{}}
 	b := New(t.Context(), Config{

@@ -11,7 +11,9 @@ import (
 
 // A ready probe finds a message and rewinds the cursor while a scan that started past that message
 // is still running. When the scan ends, it must not undo the rewind.
-func TestW7ConcurrentScanKeepsProbeRewind(t *testing.T) {
+//
+// Rules: W7
+func TestCursors_ConcurrentScanKeepsProbeRewind(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	f := &cursors{}
 	var p storage.ClaimParams
@@ -44,7 +46,9 @@ func (c *cursors) hides(ready time.Time) bool {
 
 // A due message keeps its ready time when a scan on any replica moves it to the ready set. The
 // cursors therefore follow the first due message: they neither pass it nor stay behind (C9, C12).
-func TestC9CursorsStopAtFirstDueMessage(t *testing.T) {
+//
+// Rules: C9
+func TestCursors_StopAtFirstDueMessage(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	due := now.Add(-time.Hour)
 	f := &cursors{}
@@ -67,7 +71,9 @@ func TestC9CursorsStopAtFirstDueMessage(t *testing.T) {
 
 // A ready probe does not search the delayed messages past their cursor. Another replica may move
 // them to the ready set, so a cursor that the probe creates must not pass them (C9).
-func TestC9ProbeCreatesNoCursorPastDueMessage(t *testing.T) {
+//
+// Rules: C9
+func TestCursors_ProbeCreatesNoCursorPastDueMessage(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	due := now.Add(-time.Hour)
 	f := &cursors{}

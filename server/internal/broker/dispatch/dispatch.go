@@ -330,7 +330,7 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 }
 
 // newWaiter returns nil if ctx's deadline leaves no time for a claim. It is separate from Claim to
-// keep the goroutine stack of a waiting request small; see TestMemoryOfWaitersAndStreams_NoRace.
+// keep the goroutine stack of a waiting request small; see TestWaiters_MemoryOfWaitersAndStreams_NoRace.
 func (d *Dispatcher) newWaiter(ctx context.Context, req *Request) *waiter {
 	now := d.cfg.Now()
 	w := &waiter{req: *req, user: gate.From(ctx).Unreserved(), since: now, until: now.Add(min(req.Wait, d.cfg.MaxWait)), result: make(chan reply, 1)}

@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestC16ReadyMessageReturnsImmediately(t *testing.T) {
+// Rules: C16
+func TestDispatch_ReadyMessageReturnsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -25,7 +26,8 @@ func TestC16ReadyMessageReturnsImmediately(t *testing.T) {
 	})
 }
 
-func TestW1WakeServesWaiterImmediately(t *testing.T) {
+// Rules: W1
+func TestDispatch_WakeServesWaiterImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -40,7 +42,9 @@ func TestW1WakeServesWaiterImmediately(t *testing.T) {
 }
 
 // The message is enqueued after the scan has read the table but before it returns.
-func TestW1WakeDuringScanIsNotMissed(t *testing.T) {
+//
+// Rules: W1
+func TestDispatch_WakeDuringScanIsNotMissed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slowAfter = 100 * time.Millisecond
@@ -55,7 +59,8 @@ func TestW1WakeDuringScanIsNotMissed(t *testing.T) {
 	})
 }
 
-func TestW1W8PollFindsUnannouncedMessage(t *testing.T) {
+// Rules: W1, W8
+func TestDispatch_PollFindsUnannouncedMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -68,7 +73,8 @@ func TestW1W8PollFindsUnannouncedMessage(t *testing.T) {
 	})
 }
 
-func TestW2EmptyWaitEndsInTime(t *testing.T) {
+// Rules: W2
+func TestDispatch_EmptyWaitEndsInTime(t *testing.T) {
 	for name, tc := range map[string]struct {
 		wait, deadline, want time.Duration
 		empty                Empty
@@ -103,7 +109,8 @@ func TestW2EmptyWaitEndsInTime(t *testing.T) {
 	}
 }
 
-func TestW3W8DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
+// Rules: W3, W8
+func TestDispatch_DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
 	t.Run("reported by an empty scan", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()
@@ -143,7 +150,8 @@ func TestW3W8DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
 	})
 }
 
-func TestW3LeaseExpiryWakesWaiter(t *testing.T) {
+// Rules: W3
+func TestDispatch_LeaseExpiryWakesWaiter(t *testing.T) {
 	lease := func(d time.Duration) func(storage.Queue) (time.Duration, error) {
 		return func(storage.Queue) (time.Duration, error) { return d, nil }
 	}
@@ -202,7 +210,9 @@ func TestW3LeaseExpiryWakesWaiter(t *testing.T) {
 
 // A lease expires while another transaction has the message's row locked. The poller must rescan
 // with backoff instead of in a busy loop.
-func TestC3TimerDoesNotSpin(t *testing.T) {
+//
+// Rules: C3
+func TestDispatch_TimerDoesNotSpin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -237,7 +247,8 @@ func TestC3TimerDoesNotSpin(t *testing.T) {
 	})
 }
 
-func TestW4WaitersAreServedInOrder(t *testing.T) {
+// Rules: W4
+func TestDispatch_WaitersAreServedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -256,7 +267,8 @@ func TestW4WaitersAreServedInOrder(t *testing.T) {
 	})
 }
 
-func TestW4ThousandWaitersCostOnePoller(t *testing.T) {
+// Rules: W4
+func TestDispatch_ThousandWaitersCostOnePoller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -284,7 +296,9 @@ func TestW4ThousandWaitersCostOnePoller(t *testing.T) {
 }
 
 // Each idle queue with waiters costs about one scan per second.
-func TestW4ManyQueues(t *testing.T) {
+//
+// Rules: W4
+func TestDispatch_ManyQueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -319,7 +333,9 @@ func TestW4ManyQueues(t *testing.T) {
 
 // A worker empties the queue and immediately claims again. The second call
 // must not scan needlessly, but must still find a message that became ready between the calls.
-func TestW4ReturningCallerCausesNoExtraScan(t *testing.T) {
+//
+// Rules: W4
+func TestDispatch_ReturningCallerCausesNoExtraScan(t *testing.T) {
 	wide := func() Request {
 		r := request(20 * time.Second)
 		r.Max = 100
@@ -385,7 +401,9 @@ func TestW4ReturningCallerCausesNoExtraScan(t *testing.T) {
 }
 
 // A scan that claims all ready messages also reports when the next delayed one is due.
-func TestW3ScanReportsNextReadyTime(t *testing.T) {
+//
+// Rules: W3
+func TestDispatch_ScanReportsNextReadyTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -401,7 +419,7 @@ func TestW3ScanReportsNextReadyTime(t *testing.T) {
 	})
 }
 
-func TestTooManyWaiters(t *testing.T) {
+func TestDispatch_TooManyWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := start(t, newFake(), func(c *Config) { c.MaxWaiters = 2 })
 		a := begin(t.Context(), d, request(time.Second))
@@ -415,7 +433,7 @@ func TestTooManyWaiters(t *testing.T) {
 	})
 }
 
-func TestMaxBytesRunsAlone(t *testing.T) {
+func TestDispatch_MaxBytesRunsAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow = 10 * time.Millisecond
@@ -444,7 +462,7 @@ func TestMaxBytesRunsAlone(t *testing.T) {
 	})
 }
 
-func TestPollAdaptsWithoutNotifications(t *testing.T) {
+func TestDispatch_PollAdaptsWithoutNotifications(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -485,7 +503,7 @@ type secondPacer struct{}
 
 func (secondPacer) Pace(context.Context, int64) { time.Sleep(time.Second) }
 
-func TestWaitersJoinAScanWhileItIsPaced(t *testing.T) {
+func TestDispatch_WaitersJoinAScanWhileItIsPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.pacer = secondPacer{}
@@ -536,7 +554,8 @@ func TestNoBatching(t *testing.T) {
 	})
 }
 
-func TestD11ClaimReportsTheStartOfTheLease(t *testing.T) {
+// Rules: D11
+func TestDispatch_ClaimReportsTheStartOfTheLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.grantLag = 4 * time.Millisecond

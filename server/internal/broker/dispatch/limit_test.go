@@ -11,7 +11,9 @@ import (
 )
 
 // A settlement wakes waiters blocked by max_in_flight. Until then, only fallback polls run.
-func TestL1SettlementWakesWaiter(t *testing.T) {
+//
+// Rules: L1
+func TestLimit_SettlementWakesWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.maxLeases = 1
@@ -30,7 +32,8 @@ func TestL1SettlementWakesWaiter(t *testing.T) {
 	})
 }
 
-func TestL1SettlementDuringScanIsNotMissed(t *testing.T) {
+// Rules: L1
+func TestLimit_SettlementDuringScanIsNotMissed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.maxLeases = 1
@@ -51,7 +54,9 @@ func TestL1SettlementDuringScanIsNotMissed(t *testing.T) {
 
 // A lease granted by another replica fills max_in_flight. The scan result reports when that lease
 // expires, and the poller must scan again at that time.
-func TestL1RemoteLeaseExpiryWakesWaiter(t *testing.T) {
+//
+// Rules: L1
+func TestLimit_RemoteLeaseExpiryWakesWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.maxLeases = 1
@@ -67,7 +72,9 @@ func TestL1RemoteLeaseExpiryWakesWaiter(t *testing.T) {
 
 // The poller scans when the next rate-limit token becomes available. At high rates, it lets several
 // tokens accumulate first.
-func TestL2RateTokenWakesWaiter(t *testing.T) {
+//
+// Rules: L2
+func TestLimit_RateTokenWakesWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.rate = 2
@@ -104,7 +111,9 @@ func TestL2RateTokenWakesWaiter(t *testing.T) {
 
 // An empty result reports which queue limit was reached, even to waiters that were not included in
 // a scan.
-func TestC17EmptyResultNamesLimit(t *testing.T) {
+//
+// Rules: C17
+func TestLimit_EmptyResultNamesLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.maxLeases = 1
@@ -137,7 +146,9 @@ func TestC17EmptyResultNamesLimit(t *testing.T) {
 
 // When a lease ends, other replicas are notified unless the queue is known to be below
 // max_in_flight.
-func TestL1FreedSlotNotifiesReplicas(t *testing.T) {
+//
+// Rules: L1
+func TestLimit_FreedSlotNotifiesReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.notifications = true

@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestW1NewReplicaIsNotifiedImmediately(t *testing.T) {
+// Rules: W1
+func TestNotify_NewReplicaIsNotifiedImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &cluster{table: &table{notifies: true}, id: 1}
 		h.a = h.startReplica(t)
@@ -30,7 +31,8 @@ func TestW1NewReplicaIsNotifiedImmediately(t *testing.T) {
 	})
 }
 
-func TestW4OwnNotificationsCauseNoScan(t *testing.T) {
+// Rules: W4
+func TestNotify_OwnNotificationsCauseNoScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.notifications = true
@@ -48,7 +50,8 @@ func TestW4OwnNotificationsCauseNoScan(t *testing.T) {
 	})
 }
 
-func TestW5W7ConnectionIsTrustedOnlyAfterAnEcho(t *testing.T) {
+// Rules: W5, W7
+func TestNotify_ConnectionIsTrustedOnlyAfterAnEcho(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.notifications = true
@@ -114,7 +117,9 @@ func TestNotifications(t *testing.T) {
 
 // Outgoing notifications of revoked or cancelled claims are deduplicated and retried. Incoming ones
 // are passed to Config.OnClaimsChanged.
-func TestT6ClaimNotifications(t *testing.T) {
+//
+// Rules: T6
+func TestNotify_ClaimNotifications(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.notifications, f.failNotify = true, 2
@@ -145,7 +150,7 @@ func TestT6ClaimNotifications(t *testing.T) {
 	})
 }
 
-func TestLoneReplicaNotifiesRarely(t *testing.T) {
+func TestNotify_LoneReplicaNotifiesRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.notifications = true

@@ -12,7 +12,9 @@ import (
 )
 
 // Replica a announces messages. Replica b is notified unless a's waiters claim them all (W1).
-func TestW1OtherReplicasAreNotifiedOfWhatIsLeft(t *testing.T) {
+//
+// Rules: W1
+func TestOffer_OtherReplicasAreNotifiedOfWhatIsLeft(t *testing.T) {
 	for name, c := range map[string]struct {
 		localMax, messages int
 		prepare            func(*cluster)
@@ -65,7 +67,9 @@ func TestW1OtherReplicasAreNotifiedOfWhatIsLeft(t *testing.T) {
 }
 
 // A poller that looks up its queue is found by the queue's id before it has stored that id.
-func TestW1NotificationNamesQueueThatPollerIsResolving(t *testing.T) {
+//
+// Rules: W1
+func TestOffer_NotificationNamesQueueThatPollerIsResolving(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		begin(t.Context(), h.a, h.request(20*time.Second))

@@ -29,7 +29,9 @@ func (h *cluster) keepBusy(t *testing.T, d time.Duration) {
 func (h *cluster) stopBusyProbes() { h.a.probeTurns.next = time.Now().Add(24 * time.Hour) }
 
 // Each row is hidden after the first ready probe, and long before the next regular one.
-func TestW7BusyQueueFindsWhatOtherReplicasLeave(t *testing.T) {
+//
+// Rules: W7
+func TestProbe_BusyQueueFindsWhatOtherReplicasLeave(t *testing.T) {
 	for name, hide := range map[string]func(t *testing.T, h *cluster) *row{
 		"short lease of a crashed replica": func(t *testing.T, h *cluster) *row {
 			r := h.add(0, func(r *row) { r.leaseEnd = h.now().Add(4 * time.Second) })
@@ -54,7 +56,8 @@ func TestW7BusyQueueFindsWhatOtherReplicasLeave(t *testing.T) {
 	}
 }
 
-func TestW7BusyQueuesTakeTurnsToProbe(t *testing.T) {
+// Rules: W7
+func TestProbe_BusyQueuesTakeTurnsToProbe(t *testing.T) {
 	const queues = 100
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, false)
@@ -84,7 +87,9 @@ func TestW7BusyQueuesTakeTurnsToProbe(t *testing.T) {
 
 // Long rescans serve a queue with pauses between its messages, and slow probes must leave the
 // database time for claims (C12).
-func TestC12OnlyBusyQueuesWithFastProbesAreProbedOften(t *testing.T) {
+//
+// Rules: C12
+func TestProbe_OnlyBusyQueuesWithFastProbesAreProbedOften(t *testing.T) {
 	for name, load := range map[string]func(t *testing.T, h *cluster){
 		"occasional messages": func(t *testing.T, h *cluster) {
 			for range 20 {

@@ -30,7 +30,9 @@ func (g *gated) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 
 // Regression test for a lock-order deadlock: a cancelled caller's messages are unclaimed just as
 // another call registers on the same queue.
-func TestC15UnclaimDoesNotDeadlockWithRegister(t *testing.T) {
+//
+// Rules: C15
+func TestRace_UnclaimDoesNotDeadlockWithRegister(t *testing.T) {
 	g := &gated{fakeStore: newFake(), began: make(chan struct{}, 100), gate: make(chan struct{})}
 	var armed atomic.Bool
 	g.ended = func() { armed.CompareAndSwap(false, true) }
@@ -75,7 +77,9 @@ func TestC15UnclaimDoesNotDeadlockWithRegister(t *testing.T) {
 
 // A scan is skipped because its only caller's deadline is too close. Another waiter must still be
 // woken when the next delayed message becomes ready.
-func TestW3DroppedScanKeepsTimers(t *testing.T) {
+//
+// Rules: W3
+func TestRace_DroppedScanKeepsTimers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -105,7 +109,9 @@ func TestW3DroppedScanKeepsTimers(t *testing.T) {
 
 // After a scan finds the queue empty, a lease expires or another scan fails. The next Claim call
 // must not assume that the queue is still empty, even though it arrives within emptyTTL.
-func TestW3EventBetweenCallsIsNotMissed(t *testing.T) {
+//
+// Rules: W3
+func TestRace_EventBetweenCallsIsNotMissed(t *testing.T) {
 	short := func(wait time.Duration) Request {
 		r := request(wait)
 		r.LeaseFor = func(storage.Queue) (time.Duration, error) { return 50 * time.Millisecond, nil }
@@ -155,7 +161,7 @@ func TestW3EventBetweenCallsIsNotMissed(t *testing.T) {
 }
 
 // The dispatcher must discard its in-memory state for a queue even if looking up the queue fails.
-func TestQueueIsRetiredAfterFailedLookup(t *testing.T) {
+func TestRace_QueueIsRetiredAfterFailedLookup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := start(t, newFake(), func(c *Config) {
 			c.Resolve = func(context.Context, string) (storage.Queue, bool, error) {
@@ -175,7 +181,9 @@ func TestQueueIsRetiredAfterFailedLookup(t *testing.T) {
 // A ready probe checks only the messages that sort before the cursors it was given. If the cursors
 // are reset while the probe runs, its result must not create a cursor, which could skip unchecked
 // messages.
-func TestW7StaleProbeCreatesNoCursor(t *testing.T) {
+//
+// Rules: W7
+func TestRace_StaleProbeCreatesNoCursor(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	f := &cursors{}
 	f.begin(&storage.ClaimParams{}, now, false, true)

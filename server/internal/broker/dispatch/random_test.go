@@ -15,7 +15,9 @@ import (
 
 // Callers arrive and cancel at random, including during scans. No call may hang, and each message
 // must be delivered exactly once.
-func TestC15RandomCancellations(t *testing.T) {
+//
+// Rules: C15
+func TestRandom_Cancellations(t *testing.T) {
 	const callers, messages = 60, 600
 	f := newFake()
 	f.slow, f.slowAfter = 50*time.Microsecond, 50*time.Microsecond

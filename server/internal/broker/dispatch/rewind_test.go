@@ -230,7 +230,8 @@ func claimed(t *testing.T, h *cluster, lease time.Duration) *row {
 	return r
 }
 
-func TestW7HiddenRowsAreFound(t *testing.T) {
+// Rules: W7
+func TestRewind_HiddenRowsAreFound(t *testing.T) {
 	for name, hide := range hiddenRowCases {
 		t.Run(name, func(t *testing.T) {
 			for kind, idle := range map[string]time.Duration{"busy replica": 0, "replica idle for ten seconds": 10 * time.Second} {
@@ -253,7 +254,9 @@ func TestW7HiddenRowsAreFound(t *testing.T) {
 
 // The leases of a crashed replica end one after the other. A probe stops at the first that has ended,
 // and a busy queue runs no long rescan, but the others must not wait for the next regular probe.
-func TestW7W8EachLeaseOfCrashedReplicaIsFoundWhenItEnds(t *testing.T) {
+//
+// Rules: W7, W8
+func TestRewind_EachLeaseOfCrashedReplicaIsFoundWhenItEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		h.stopBusyProbes()
@@ -281,8 +284,10 @@ func TestW7W8EachLeaseOfCrashedReplicaIsFoundWhenItEnds(t *testing.T) {
 	})
 }
 
-// This is the control for TestW7HiddenRowsAreFound: without a rewind, a scan misses the row.
-func TestW7CursorHidesEarlierRow(t *testing.T) {
+// This is the control for TestRewind_HiddenRowsAreFound: without a rewind, a scan misses the row.
+//
+// Rules: W7
+func TestRewind_CursorHidesEarlierRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		h.stopBusyProbes()
@@ -297,7 +302,9 @@ func TestW7CursorHidesEarlierRow(t *testing.T) {
 }
 
 // Without notifications, a poll finds a row that committed within a second of its ready time.
-func TestW7W1WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
+//
+// Rules: W7, W1
+func TestRewind_WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, false)
 		h.stopBusyProbes()
@@ -322,7 +329,9 @@ func TestW7W1WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
 // A short rescan starts before the cursors to find late commits. It is expensive while a
 // long-running transaction prevents the cleanup of old row versions, so even a busy queue must run
 // only two per second.
-func TestC12W7ShortRescansAreRare(t *testing.T) {
+//
+// Rules: C12, W7
+func TestRewind_ShortRescansAreRare(t *testing.T) {
 	for _, notifies := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newCluster(t, notifies)
@@ -370,7 +379,9 @@ func later(a, b time.Time) time.Time {
 
 // A rescan that fills its batch has not read the rest of its range, at the same or a lower
 // priority. The following scans must, even though a busy queue runs no long rescan.
-func TestW7RescanContinuesAfterAFullBatch(t *testing.T) {
+//
+// Rules: W7
+func TestRewind_RescanContinuesAfterAFullBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, false)
 		h.stopBusyProbes()
@@ -397,7 +408,9 @@ func TestW7RescanContinuesAfterAFullBatch(t *testing.T) {
 
 // Under an old snapshot, reading the index from its start can take seconds. That must delay neither
 // new messages, nor late commits by other replicas, nor unlocked rows of an idle queue.
-func TestW7W1SlowStartOfIndexDelaysNoDelivery(t *testing.T) {
+//
+// Rules: W7, W1
+func TestRewind_SlowStartOfIndexDelaysNoDelivery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, false)
 		h.advanceCursor(t)
@@ -421,7 +434,9 @@ func TestW7W1SlowStartOfIndexDelaysNoDelivery(t *testing.T) {
 }
 
 // A scan must not advance the cursor past a message that was announced while it ran.
-func TestW7LateCommitDuringScanIsFound(t *testing.T) {
+//
+// Rules: W7
+func TestRewind_LateCommitDuringScanIsFound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		h.stopBusyProbes()
@@ -439,7 +454,9 @@ func TestW7LateCommitDuringScanIsFound(t *testing.T) {
 }
 
 // If a rate limit stops a scan early, the cursors must not advance past the unclaimed rows.
-func TestW7C9LimitedScanPreservesOrder(t *testing.T) {
+//
+// Rules: W7, C9
+func TestRewind_LimitedScanPreservesOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		h.advanceCursor(t)
@@ -460,7 +477,9 @@ func TestW7C9LimitedScanPreservesOrder(t *testing.T) {
 
 // Scan cursors are kept between Claim calls that have a zero wait, and those calls trigger no extra
 // ready probes.
-func TestW7C12CursorsSurviveNonWaitingClaims(t *testing.T) {
+//
+// Rules: W7, C12
+func TestRewind_CursorsSurviveNonWaitingClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		for range 10 {
@@ -485,7 +504,9 @@ func TestW7C12CursorsSurviveNonWaitingClaims(t *testing.T) {
 
 // Slow ready probes run less often, but still often enough to find a skipped message by the W7
 // deadline.
-func TestW7SlowProbesRunLessOften(t *testing.T) {
+//
+// Rules: W7
+func TestRewind_SlowProbesRunLessOften(t *testing.T) {
 	for took, want := range map[time.Duration]int{100 * time.Millisecond: 7, time.Second: 5, 5 * time.Second: 4} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newCluster(t, true)
@@ -501,7 +522,8 @@ func TestW7SlowProbesRunLessOften(t *testing.T) {
 	}
 }
 
-func TestW7IdleQueueDropsCursors(t *testing.T) {
+// Rules: W7
+func TestRewind_IdleQueueDropsCursors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		h.advanceCursor(t)
@@ -518,7 +540,9 @@ func TestW7IdleQueueDropsCursors(t *testing.T) {
 
 // Two replicas enqueue with random priorities, commit delays, locks and lost announcements, and
 // some leases expire. Every message must be found within the W7 deadline.
-func TestW7RandomRowsAreFound(t *testing.T) {
+//
+// Rules: W7
+func TestRewind_RandomRowsAreFound(t *testing.T) {
 	for seed := range uint64(8) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 7))
@@ -575,7 +599,9 @@ func TestW7RandomRowsAreFound(t *testing.T) {
 }
 
 // On an idle queue, the first poll after a row is unlocked must deliver its message.
-func TestW7IdleQueueFindsUnlockedRows(t *testing.T) {
+//
+// Rules: W7
+func TestRewind_IdleQueueFindsUnlockedRows(t *testing.T) {
 	for _, lockedFor := range []time.Duration{2 * time.Second, 7 * time.Second, 65 * time.Second} {
 		for _, delayed := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
@@ -598,7 +624,9 @@ func TestW7IdleQueueFindsUnlockedRows(t *testing.T) {
 
 // A row-lock worker can hold a due message for hours. Scans must not reread all later messages for
 // that long, and must still find the message when it is released.
-func TestC12W7CursorsPassLockedDueMessages(t *testing.T) {
+//
+// Rules: C12, W7
+func TestRewind_CursorsPassLockedDueMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		var held []*row
@@ -627,7 +655,9 @@ func TestC12W7CursorsPassLockedDueMessages(t *testing.T) {
 }
 
 // An idle queue rescans only recent rows, and does so less often if scans are slow.
-func TestC12W7LongRescansAreBounded(t *testing.T) {
+//
+// Rules: C12, W7
+func TestRewind_LongRescansAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
 		h.idle(t)

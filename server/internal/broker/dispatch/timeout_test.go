@@ -13,7 +13,9 @@ import (
 
 // Claim calls with a byte limit each need their own statement, and the statements run in sequence.
 // Even if every statement hangs, no call may wait for more than two statement timeouts.
-func TestD3HungDatabaseDoesNotStarveWaiters(t *testing.T) {
+//
+// Rules: D3
+func TestTimeout_HungDatabaseDoesNotStarveWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow, f.fail = 10*time.Second, storage.ErrUnavailable
@@ -44,7 +46,9 @@ func TestD3HungDatabaseDoesNotStarveWaiters(t *testing.T) {
 }
 
 // A queue lookup that times out must not be reported as the caller's deadline expiring.
-func TestD3LookupTimeoutIsUnavailable(t *testing.T) {
+//
+// Rules: D3
+func TestTimeout_LookupTimeoutIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := start(t, newFake(), func(c *Config) {
 			c.Resolve = func(ctx context.Context, _ string) (storage.Queue, bool, error) {

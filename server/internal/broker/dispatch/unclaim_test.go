@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestC15UnclaimIsRetried(t *testing.T) {
+// Rules: C15
+func TestUnclaim_IsRetried(t *testing.T) {
 	outage := slices.Repeat([]error{storage.ErrUnavailable}, 1000)
 	for name, c := range map[string]struct {
 		errs      []error
@@ -69,7 +70,8 @@ func (s *refundedDead) Redrive(context.Context, storage.RedriveParams) (storage.
 	return storage.BulkResult{Changed: make([]storage.Ref, 1)}, nil
 }
 
-func TestC20RedriveIsRetriedOnlyAfterATemporaryFailure(t *testing.T) {
+// Rules: C20
+func TestUnclaim_RedriveIsRetriedOnlyAfterATemporaryFailure(t *testing.T) {
 	for err, want := range map[error]int{nil: 3, storage.ErrUnavailable: 3, storage.ErrQueueNotFound: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &refundedDead{fakeStore: newFake(), err: err}

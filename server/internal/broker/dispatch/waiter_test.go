@@ -15,7 +15,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestC15CancelWhileWaiting(t *testing.T) {
+// Rules: C15
+func TestWaiter_CancelWhileWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -35,7 +36,9 @@ func TestC15CancelWhileWaiting(t *testing.T) {
 
 // A caller cancels during its scan. The scan still completes, the message is unclaimed, and the
 // next waiter receives it.
-func TestC15CancelDuringScan(t *testing.T) {
+//
+// Rules: C15
+func TestWaiter_CancelDuringScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow = 100 * time.Millisecond
@@ -57,7 +60,8 @@ func TestC15CancelDuringScan(t *testing.T) {
 	})
 }
 
-func TestC15CancelDoesNotAffectOtherWaiters(t *testing.T) {
+// Rules: C15
+func TestWaiter_CancelDoesNotAffectOtherWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow = 100 * time.Millisecond
@@ -78,7 +82,8 @@ func TestC15CancelDoesNotAffectOtherWaiters(t *testing.T) {
 	})
 }
 
-func TestC14SameClaimIDWaitsTwice(t *testing.T) {
+// Rules: C14
+func TestWaiter_SameClaimIDWaitsTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -106,7 +111,8 @@ func TestC14SameClaimIDWaitsTwice(t *testing.T) {
 	})
 }
 
-func TestC14ReplayOnEmptyQueue(t *testing.T) {
+// Rules: C14
+func TestWaiter_ReplayOnEmptyQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -129,7 +135,9 @@ func TestC14ReplayOnEmptyQueue(t *testing.T) {
 
 // The first waiter has a byte limit and so cannot share a scan. A claim replay queued behind it
 // must get a separate scan.
-func TestC14ReplayBehindByteLimitedCall(t *testing.T) {
+//
+// Rules: C14
+func TestWaiter_ReplayBehindByteLimitedCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -147,7 +155,7 @@ func TestC14ReplayBehindByteLimitedCall(t *testing.T) {
 	})
 }
 
-func TestStorageErrorFailsScanAndBacksOff(t *testing.T) {
+func TestWaiter_StorageErrorFailsScanAndBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.fail = fmt.Errorf("claim: %w", storage.ErrUnavailable)
@@ -182,7 +190,7 @@ func TestStorageErrorFailsScanAndBacksOff(t *testing.T) {
 	})
 }
 
-func TestPanicFailsAllWaiters(t *testing.T) {
+func TestWaiter_PanicFailsAllWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.panics = true
@@ -200,7 +208,7 @@ func TestPanicFailsAllWaiters(t *testing.T) {
 	})
 }
 
-func TestDrainReleasesWaiters(t *testing.T) {
+func TestWaiter_DrainReleasesWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		d := start(t, f)
@@ -216,7 +224,7 @@ func TestDrainReleasesWaiters(t *testing.T) {
 	})
 }
 
-func TestDrainDeliversRunningScan(t *testing.T) {
+func TestWaiter_DrainDeliversRunningScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.slow = 100 * time.Millisecond
@@ -232,7 +240,7 @@ func TestDrainDeliversRunningScan(t *testing.T) {
 	})
 }
 
-func TestUnknownQueueIsServedWhenItAppears(t *testing.T) {
+func TestWaiter_UnknownQueueIsServedWhenItAppears(t *testing.T) {
 	unknown := func(wait time.Duration) Request {
 		r := request(wait)
 		r.Queue = storage.Queue{}

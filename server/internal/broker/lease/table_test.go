@@ -13,7 +13,8 @@ import (
 
 func ref(position int) storage.Ref { return storage.Ref{QueueID: 1, Position: int64(position)} }
 
-func TestW3LeasesExpireLikeAModel(t *testing.T) {
+// Rules: W3
+func TestTable_LeasesExpireLikeAModel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const messages = 400
 		rng := rand.New(rand.NewPCG(1, 2))
@@ -57,7 +58,7 @@ func TestW3LeasesExpireLikeAModel(t *testing.T) {
 	})
 }
 
-func TestTableAndHeapAreBounded(t *testing.T) {
+func TestTable_AndHeapAreBounded(t *testing.T) {
 	now := time.Now()
 	table := New(Config{Now: func() time.Time { return now }})
 	defer table.timer.Stop()

@@ -57,7 +57,8 @@ func renewed(w *Watch, items ...storage.Renewal) {
 	w.AfterRenew(items, res, nil)
 }
 
-func TestT6WatchedClaimsAreBounded(t *testing.T) {
+// Rules: T6
+func TestWatch_WatchedClaimsAreBounded(t *testing.T) {
 	table := newTestTable(t)
 	w := table.Watch()
 	request := func(from int) []storage.Renewal {
@@ -101,7 +102,9 @@ func TestT6WatchedClaimsAreBounded(t *testing.T) {
 
 // The table checks all watched claims every 700 ms, or every 10 s while notifications are arriving.
 // Each query checks up to 1000 claims.
-func TestT6PollRate(t *testing.T) {
+//
+// Rules: T6
+func TestWatch_PollRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := newTestTable(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -138,7 +141,9 @@ func TestT6PollRate(t *testing.T) {
 }
 
 // A revocation that races with a renewal is reported exactly once.
-func TestT6RevocationDuringRenewal(t *testing.T) {
+//
+// Rules: T6
+func TestWatch_RevocationDuringRenewal(t *testing.T) {
 	table := newTestTable(t)
 	w := table.Watch()
 	item := claimNumber(1)
@@ -174,7 +179,8 @@ func revocations(w *Watch) []Revocation {
 	return rs
 }
 
-func TestT6ExpiredClaimsAreNoLongerWatched(t *testing.T) {
+// Rules: T6
+func TestWatch_ExpiredClaimsAreNoLongerWatched(t *testing.T) {
 	for name, between := range map[string]func(*Table){
 		"active lease":                   func(*Table) {},
 		"lease ended without the stream": func(table *Table) { table.Ended(ref(1)) },
@@ -200,7 +206,7 @@ func TestT6ExpiredClaimsAreNoLongerWatched(t *testing.T) {
 }
 
 // A renewal can still be running when its stream ends. It must not add claims to the closed watch.
-func TestClosedWatchAcceptsNoClaims(t *testing.T) {
+func TestWatch_ClosedWatchAcceptsNoClaims(t *testing.T) {
 	table := newTestTable(t)
 	w := table.Watch()
 	w.Close()
@@ -208,7 +214,7 @@ func TestClosedWatchAcceptsNoClaims(t *testing.T) {
 	require.Zero(t, table.Watched())
 }
 
-func TestForgedTokensOnOneMessageAreBounded(t *testing.T) {
+func TestWatch_ForgedTokensOnOneMessageAreBounded(t *testing.T) {
 	table := newTestTable(t)
 	valid, forged := claimNumber(0), make([]storage.Renewal, 1000)
 	for i := range forged {

@@ -54,7 +54,9 @@ func (s *ingestStore) polls() ([]time.Time, int) {
 
 // The ingest job polls at least once a second while idle. It also polls immediately when woken,
 // continues while rows remain, and survives failures.
-func TestE12IngestPollsEverySecond(t *testing.T) {
+//
+// Rules: E12
+func TestClientTx_IngestPollsEverySecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &ingestStore{}
 		o := newRunner(s, &recordingWaker{}, 0)
@@ -90,7 +92,8 @@ func TestE12IngestPollsEverySecond(t *testing.T) {
 	})
 }
 
-func TestD19FailingQueueDoesNotSlowIngestion(t *testing.T) {
+// Rules: D19
+func TestClientTx_FailingQueueDoesNotSlowIngestion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &ingestStore{left: 100, stuck: &storage.StepError{Step: "ingest", Err: storage.ErrLocked}}
 		ctx, stop := context.WithTimeout(t.Context(), time.Second)

@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestD20ClockSteps(t *testing.T) {
+// Rules: D20
+func TestClock_Steps(t *testing.T) {
 	var m clockMonitor
 	for _, c := range []struct {
 		name                   string

@@ -42,7 +42,9 @@ func (k *pagedStore) Sweep(context.Context, storage.SweepParams) (storage.SweepR
 
 // The ordering-key sweep reads one batch of keys at a time and pauses between batches. Both it and
 // the message sweep wake waiting claim requests.
-func TestO9KeySweepIsPagedAndPaced(t *testing.T) {
+//
+// Rules: O9
+func TestJobs_KeySweepIsPagedAndPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waker := &recordingWaker{}
 		k := &pagedStore{}
@@ -115,7 +117,9 @@ func (h *hangingStore) Retain(context.Context, storage.RetainParams) (storage.Re
 
 // A job normally pauses 20 times as long as its last storage call took. After a call that nearly
 // times out, maxPause must cap that pause.
-func TestO9_C18_JobsResumeSoonAfterHang(t *testing.T) {
+//
+// Rules: O9, C18
+func TestJobs_ResumeSoonAfterHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &hangingStore{hang: statementTimeout - time.Millisecond, calls: map[string][]time.Time{}}
 		u := newRunner(h, &recordingWaker{}, 0.5)
@@ -152,7 +156,8 @@ func (s *expiringStore) Retain(_ context.Context, p storage.RetainParams) (stora
 	return storage.RetainResult{Deleted: n, More: n == p.Limit}, nil
 }
 
-func TestD16RetentionKeepsUp(t *testing.T) {
+// Rules: D16
+func TestJobs_RetentionKeepsUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &expiringStore{began: time.Now()}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)

@@ -64,7 +64,8 @@ func (k *keysStore) during(d time.Duration) (calls []storage.SweepKeysParams, sc
 	return calls, scans
 }
 
-func TestG5UrgentKeyWorkIsNotPaced(t *testing.T) {
+// Rules: G5
+func TestKeys_UrgentKeyWorkIsNotPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := &keysStore{results: make([]storage.SweepKeysResult, 30)}
 		for i := range k.results {
@@ -77,7 +78,8 @@ func TestG5UrgentKeyWorkIsNotPaced(t *testing.T) {
 	})
 }
 
-func TestD18KeysAreScannedRarelyUnlessInUse(t *testing.T) {
+// Rules: D18
+func TestKeys_AreScannedRarelyUnlessInUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := &keysStore{}
 		r := k.run(t)
@@ -98,7 +100,8 @@ func TestD18KeysAreScannedRarelyUnlessInUse(t *testing.T) {
 	})
 }
 
-func TestG6ClaimedGroupsReachTheKeySweep(t *testing.T) {
+// Rules: G6
+func TestKeys_ClaimedGroupsReachTheKeySweep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		named, unnamed := storage.GroupRef{QueueID: 1, Name: "a"}, storage.GroupRef{QueueID: 2}
 		k := &keysStore{results: []storage.SweepKeysResult{{}, {Retry: []storage.GroupRef{named}}}}
@@ -118,7 +121,8 @@ func TestG6ClaimedGroupsReachTheKeySweep(t *testing.T) {
 	})
 }
 
-func TestG5FailingScanDoesNotDelayDueWork(t *testing.T) {
+// Rules: G5
+func TestKeys_FailingScanDoesNotDelayDueWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := &keysStore{scanErr: storage.ErrUnavailable}
 		k.run(t)
@@ -128,7 +132,8 @@ func TestG5FailingScanDoesNotDelayDueWork(t *testing.T) {
 	})
 }
 
-func TestG6KeysJobRunsWhenWorkFallsDue(t *testing.T) {
+// Rules: G6
+func TestKeys_JobRunsWhenWorkFallsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := time.Now()
 		k := &keysStore{results: []storage.SweepKeysResult{{Now: now, NextWake: now.Add(300 * time.Millisecond)}}}
@@ -157,7 +162,8 @@ func TestG6KeysJobRunsWhenWorkFallsDue(t *testing.T) {
 	})
 }
 
-func TestD18LockedKeyIsRetriedWithBackoff(t *testing.T) {
+// Rules: D18
+func TestKeys_LockedKeyIsRetriedWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := time.Now()
 		k := &keysStore{results: slices.Repeat([]storage.SweepKeysResult{{Now: now, NextWake: now}}, 1000)}

@@ -64,7 +64,8 @@ func (s *reportingStore) during(d time.Duration) (calls map[storeop.Op]int) {
 	return calls
 }
 
-func TestD18SweepReplacesEmptyPolls(t *testing.T) {
+// Rules: D18
+func TestPostpone_SweepReplacesEmptyPolls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, r := runReporting(t)
 		s.during(time.Minute)
@@ -78,7 +79,9 @@ func TestD18SweepReplacesEmptyPolls(t *testing.T) {
 }
 
 // A job polls on its own once sweeps stop reporting that it has no work.
-func TestE12PostponedJobsPollOnTime(t *testing.T) {
+//
+// Rules: E12
+func TestPostpone_PostponedJobsPollOnTime(t *testing.T) {
 	for name, tc := range map[string]struct {
 		result storage.SweepResult
 		err    error
@@ -114,7 +117,8 @@ func (s *deletingStore) Retain(context.Context, storage.RetainParams) (res stora
 	return res, nil
 }
 
-func TestD18RetentionBacksOffWhileItDeletesNothing(t *testing.T) {
+// Rules: D18
+func TestPostpone_RetentionBacksOffWhileItDeletesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &deletingStore{began: time.Now()}
 		ctx, cancel := context.WithTimeout(t.Context(), 125*time.Second)

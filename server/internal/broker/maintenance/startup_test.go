@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/internal/storeop"
 )
 
-func TestJobsShareOneConnectionAtStartup(t *testing.T) {
+func TestStartup_JobsShareOneConnectionAtStartup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
 			running, calls atomic.Int32

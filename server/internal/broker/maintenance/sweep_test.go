@@ -40,7 +40,9 @@ func (s *floodedStore) Sweep(_ context.Context, p storage.SweepParams) (storage.
 }
 
 // The timers of other queues wait for the next step, so a flood must not lengthen the pause.
-func TestC18SweepStepsOftenDuringFlood(t *testing.T) {
+//
+// Rules: C18
+func TestSweep_StepsOftenDuringFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &floodedStore{}
 		start(t, s)
@@ -74,7 +76,8 @@ func (s *steppedStore) CorrectTimes(_ context.Context, p storage.CorrectTimesPar
 	return storage.CorrectTimesResult{}, nil
 }
 
-func TestD20TimesAreScannedOnlyWhenTheClockMayHaveJumped(t *testing.T) {
+// Rules: D20
+func TestSweep_TimesAreScannedOnlyWhenTheClockMayHaveJumped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &steppedStore{}
 		scansDuring := func(d time.Duration) int {
@@ -107,7 +110,8 @@ func (s *stalledStore) CorrectTimes(ctx context.Context, _ storage.CorrectTimesP
 	return storage.CorrectTimesResult{}, ctx.Err()
 }
 
-func TestD20ScanThatTimesOutIsRepeatedRarely(t *testing.T) {
+// Rules: D20
+func TestSweep_ScanThatTimesOutIsRepeatedRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &stalledStore{}
 		start(t, s)

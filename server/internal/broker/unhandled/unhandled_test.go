@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-func TestS19_ManyUnhandledMessagesWaitLonger(t *testing.T) {
+// Rules: S19
+func TestUnhandled_ManyUnhandledMessagesWaitLonger(t *testing.T) {
 	p := NewPlanner(nil)
 	now := time.Unix(1e9, 0)
 	release := func(queueID int64, n int) (last time.Duration) {

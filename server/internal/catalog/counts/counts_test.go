@@ -41,7 +41,7 @@ func fits(t *testing.T, c *Cache, n, limit int64) bool {
 	return ok
 }
 
-func TestFirstLookShowsAFlood(t *testing.T) {
+func TestCounts_FirstLookShowsAFlood(t *testing.T) {
 	views := map[string]func(*testing.T, *Cache) int64{
 		"statistics": func(t *testing.T, c *Cache) int64 {
 			st, err := c.Stats(t.Context(), 1)
@@ -79,7 +79,7 @@ func TestFirstLookShowsAFlood(t *testing.T) {
 	}
 }
 
-func TestConcurrentCallsShareACount(t *testing.T) {
+func TestCounts_ConcurrentCallsShareACount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &slowCounter{took: time.Millisecond}
 		c := newCache(t, store)
@@ -93,7 +93,8 @@ func TestConcurrentCallsShareACount(t *testing.T) {
 	})
 }
 
-func TestL3LocalChangesAreCountedOnce(t *testing.T) {
+// Rules: L3
+func TestCounts_LocalChangesAreCountedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &slowCounter{}
 		store.ready.Store(10)
@@ -108,7 +109,8 @@ func TestL3LocalChangesAreCountedOnce(t *testing.T) {
 	})
 }
 
-func TestL3LimitsUseTheLowEndOfAnEstimate(t *testing.T) {
+// Rules: L3
+func TestCounts_LimitsUseTheLowEndOfAnEstimate(t *testing.T) {
 	store := &slowCounter{margin: 100_000}
 	store.ready.Store(1_050_000)
 	c := newCache(t, store)
@@ -121,7 +123,8 @@ func TestL3LimitsUseTheLowEndOfAnEstimate(t *testing.T) {
 	}
 }
 
-func TestL3OneCountServesEveryView(t *testing.T) {
+// Rules: L3
+func TestCounts_OneCountServesEveryView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &slowCounter{}
 		c := newCache(t, store)
@@ -146,7 +149,8 @@ func TestL3OneCountServesEveryView(t *testing.T) {
 	})
 }
 
-func TestL3EnqueuesThatFitDoNotWaitForALargeCount(t *testing.T) {
+// Rules: L3
+func TestCounts_EnqueuesThatFitDoNotWaitForALargeCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 2_000_000
 		store := &slowCounter{took: 500 * time.Millisecond}
@@ -170,7 +174,8 @@ func TestL3EnqueuesThatFitDoNotWaitForALargeCount(t *testing.T) {
 	})
 }
 
-func TestL3EnqueuesThatFitOutlastAStalledCount(t *testing.T) {
+// Rules: L3
+func TestCounts_EnqueuesThatFitOutlastAStalledCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &slowCounter{}
 		c := newCache(t, store)
@@ -184,7 +189,8 @@ func TestL3EnqueuesThatFitOutlastAStalledCount(t *testing.T) {
 	})
 }
 
-func TestA17EnqueuesDoNotWaitForALargeCount(t *testing.T) {
+// Rules: A17
+func TestCounts_EnqueuesDoNotWaitForALargeCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &slowCounter{took: 100 * time.Millisecond}
 		store.ready.Store(1_000_000)
@@ -230,7 +236,8 @@ func (s *manyQueues) newCache(t *testing.T) *Cache {
 	return New(t.Context(), Config{Store: s, List: list, Now: time.Now})
 }
 
-func TestA17OldTotalRefusesNothing(t *testing.T) {
+// Rules: A17
+func TestCounts_OldTotalRefusesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &manyQueues{}
 		store.ready.Store(100)

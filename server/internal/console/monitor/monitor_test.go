@@ -38,7 +38,8 @@ func queueNamesOf(o Overview) (names []string) {
 	return names
 }
 
-func TestM7OverviewFindsAStuckQueueBeyondTheFirstPage(t *testing.T) {
+// Rules: M7
+func TestMonitor_OverviewFindsAStuckQueueBeyondTheFirstPage(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		for i := range 2 * maxOverviewPage {
 			h.fill(fmt.Sprintf("idle-%02d", i), 0)
@@ -57,7 +58,8 @@ func TestM7OverviewFindsAStuckQueueBeyondTheFirstPage(t *testing.T) {
 	})
 }
 
-func TestM9OverviewRanksAFailingQueueFirst(t *testing.T) {
+// Rules: M9
+func TestMonitor_OverviewRanksAFailingQueueFirst(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		for i := range 2 * maxOverviewPage {
 			h.fill(fmt.Sprintf("a-%02d", i), 1) // has no workers
@@ -76,7 +78,8 @@ func TestM9OverviewRanksAFailingQueueFirst(t *testing.T) {
 	})
 }
 
-func TestM7MonitorShowsOnlyPermittedQueues(t *testing.T) {
+// Rules: M7
+func TestMonitor_ShowsOnlyPermittedQueues(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.fill("mine", 1)
 		h.fill("theirs", 10)
@@ -108,7 +111,8 @@ func TestM7MonitorShowsOnlyPermittedQueues(t *testing.T) {
 	})
 }
 
-func TestM7CallersShareTheMonitorsStatements(t *testing.T) {
+// Rules: M7
+func TestMonitor_CallersShareTheMonitorsStatements(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.fill("q", 1)
 		time.Sleep(20 * time.Second) // the history counts a queue once after it has changed
@@ -131,7 +135,7 @@ func TestM7CallersShareTheMonitorsStatements(t *testing.T) {
 	})
 }
 
-func TestRefreshShowsAChangeAtOnce(t *testing.T) {
+func TestMonitor_RefreshShowsAChangeAtOnce(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.fill("old", 0)
 		h.watch(access.Caller{}, OverviewRequest{}, 4*time.Second)
@@ -150,7 +154,7 @@ func TestRefreshShowsAChangeAtOnce(t *testing.T) {
 	})
 }
 
-func TestRegroupOutlastsASlowGroupingOfDeadLetters(t *testing.T) {
+func TestMonitor_RegroupOutlastsASlowGroupingOfDeadLetters(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.add(1)
 		h.settle(broker.Settlement{Action: storage.ActionDeadLetter})
@@ -184,7 +188,7 @@ func TestRegroupOutlastsASlowGroupingOfDeadLetters(t *testing.T) {
 	})
 }
 
-func TestRefreshDoesNotReadDeadLetters(t *testing.T) {
+func TestMonitor_RefreshDoesNotReadDeadLetters(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.add(1)
 		h.deadLetters.Load = func(context.Context, queueKey) (DeadLetters, int64, error) {
@@ -195,7 +199,8 @@ func TestRefreshDoesNotReadDeadLetters(t *testing.T) {
 	})
 }
 
-func TestM8HistoryCoversTheTimeBeforeTheFirstCall(t *testing.T) {
+// Rules: M8
+func TestMonitor_HistoryCoversTheTimeBeforeTheFirstCall(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.add(30)
 		h.settle(broker.Settlement{Action: storage.ActionDeadLetter, Error: "declined"})
@@ -212,7 +217,7 @@ func TestM8HistoryCoversTheTimeBeforeTheFirstCall(t *testing.T) {
 	})
 }
 
-func TestDeadLettersAreGroupedByCause(t *testing.T) {
+func TestMonitor_DeadLettersAreGroupedByCause(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		for _, failure := range [][2]string{
 			{"", "order 17 not found"},
@@ -240,7 +245,7 @@ func TestDeadLettersAreGroupedByCause(t *testing.T) {
 	})
 }
 
-func TestLargeGroupsSurviveManySmallOnes(t *testing.T) {
+func TestMonitor_LargeGroupsSurviveManySmallOnes(t *testing.T) {
 	group := func(code string, count, latest int64) admin.ErrorGroup {
 		return admin.ErrorGroup{ErrorGroup: storage.ErrorGroup{Code: code}, Count: count, Latest: time.Unix(latest, 0)}
 	}

@@ -18,7 +18,7 @@ import (
 
 // Oversized lists must be rejected before decoding. An empty item takes only two bytes on the wire,
 // so a request within the size limit could otherwise exhaust the server's memory.
-func TestScanRejectsOversizedLists(t *testing.T) {
+func TestScan_RejectsOversizedLists(t *testing.T) {
 	empty := func(num protowire.Number, n int) []byte {
 		return bytes.Repeat(protowire.AppendBytes(protowire.AppendTag(nil, num, protowire.BytesType), nil), n)
 	}
@@ -72,7 +72,7 @@ func scanRequest(data []byte, msg proto.Message) error {
 	return err
 }
 
-func TestScanSupportsManyRepeatedFields(t *testing.T) {
+func TestScan_SupportsManyRepeatedFields(t *testing.T) {
 	msg := &descriptorpb.DescriptorProto{Name: new("Wide")}
 	for n := int32(1); n <= 9; n++ {
 		msg.Field = append(msg.Field, &descriptorpb.FieldDescriptorProto{

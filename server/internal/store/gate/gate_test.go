@@ -46,7 +46,8 @@ func fill(ctx context.Context, g *Gate, op storeop.Op) int {
 
 func succeed() error { return nil }
 
-func TestA15ReservedConnectionsSurviveAnyNumberOfPrincipals(t *testing.T) {
+// Rules: A15
+func TestGate_ReservedConnectionsSurviveAnyNumberOfPrincipals(t *testing.T) {
 	for connections, reserved := range map[int]int{1: 0, 2: 1, 4: 1, 10: 3, 100: 30} {
 		synctest.Test(t, func(t *testing.T) {
 			g, ctx, used := newGate(connections), t.Context(), 0
@@ -62,7 +63,8 @@ func TestA15ReservedConnectionsSurviveAnyNumberOfPrincipals(t *testing.T) {
 	}
 }
 
-func TestA15ScansLeaveConnectionsForClaimsAndMaintenance(t *testing.T) {
+// Rules: A15
+func TestGate_ScansLeaveConnectionsForClaimsAndMaintenance(t *testing.T) {
 	for _, connections := range []int{3, 4, 10, 100} {
 		synctest.Test(t, func(t *testing.T) {
 			g, ctx := newGate(connections), t.Context()
@@ -75,7 +77,8 @@ func TestA15ScansLeaveConnectionsForClaimsAndMaintenance(t *testing.T) {
 	}
 }
 
-func TestA15CallBeyondItsShareWaitsAndIsRefused(t *testing.T) {
+// Rules: A15
+func TestGate_CallBeyondItsShareWaitsAndIsRefused(t *testing.T) {
 	for _, c := range []struct {
 		class Class
 		op    storeop.Op
@@ -91,7 +94,8 @@ func TestA15CallBeyondItsShareWaitsAndIsRefused(t *testing.T) {
 	}
 }
 
-func TestA15SecondPrincipalIsServedWhileTheFirstHoldsAllItMay(t *testing.T) {
+// Rules: A15
+func TestGate_SecondPrincipalIsServedWhileTheFirstHoldsAllItMay(t *testing.T) {
 	type load struct {
 		class Class
 		op    storeop.Op
@@ -114,7 +118,7 @@ func TestA15SecondPrincipalIsServedWhileTheFirstHoldsAllItMay(t *testing.T) {
 	}
 }
 
-func TestOnePrincipalRunsAsManyScansAsAServerWithoutAuthentication(t *testing.T) {
+func TestGate_OnePrincipalRunsAsManyScansAsAServerWithoutAuthentication(t *testing.T) {
 	for connections, scans := range map[int]int{5: 2, 6: 3, 10: 3, 100: 8} {
 		synctest.Test(t, func(t *testing.T) {
 			require.Equal(t, scans, fill(With(t.Context(), User{Class: Scan}), newGate(connections), storeop.ListMessages))
@@ -123,7 +127,7 @@ func TestOnePrincipalRunsAsManyScansAsAServerWithoutAuthentication(t *testing.T)
 	}
 }
 
-func TestPrincipalThatHoldsNothingIsNotBlamed(t *testing.T) {
+func TestGate_PrincipalThatHoldsNothingIsNotBlamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate(10)
 		fill(t.Context(), g, storeop.Sweep)
@@ -131,7 +135,7 @@ func TestPrincipalThatHoldsNothingIsNotBlamed(t *testing.T) {
 	})
 }
 
-func TestAbandonedScanDoesNotRun(t *testing.T) {
+func TestGate_AbandonedScanDoesNotRun(t *testing.T) {
 	left := make(chan struct{})
 	close(left)
 	g, ctx := newGate(10), With(t.Context(), User{Class: Scan, Abandoned: left})
@@ -140,7 +144,7 @@ func TestAbandonedScanDoesNotRun(t *testing.T) {
 }
 
 // Maintain can run for an hour, and sleeps between its statements.
-func TestMaintainLeavesASmallPoolToEnqueues(t *testing.T) {
+func TestGate_MaintainLeavesASmallPoolToEnqueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate(2)
 		fill(t.Context(), g, storeop.Maintain)
@@ -148,7 +152,8 @@ func TestMaintainLeavesASmallPoolToEnqueues(t *testing.T) {
 	})
 }
 
-func TestA15LongScanDoesNotPutSharedBatchesLast(t *testing.T) {
+// Rules: A15
+func TestGate_LongScanDoesNotPutSharedBatchesLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, ctx := newGate(10), t.Context()
 		fill(as(ctx, "a", Scan), g, storeop.ListMessages)

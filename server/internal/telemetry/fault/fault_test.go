@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 )
 
-func TestM10NoticeDoesNotHideAnotherReplicasProblem(t *testing.T) {
+// Rules: M10
+func TestFault_NoticeDoesNotHideAnotherReplicasProblem(t *testing.T) {
 	now := func() time.Time { return time.Unix(1000, 0) }
 	held := NewTable(nil, "a", now)
 	held.Raise(Fault{Cause: api.CauseDestinationFailing, Queue: "out", Description: "held", Notice: true})
@@ -23,7 +24,8 @@ func TestM10NoticeDoesNotHideAnotherReplicasProblem(t *testing.T) {
 	}
 }
 
-func TestM10FaultIsPartialOnlyIfItIsOnEveryReplica(t *testing.T) {
+// Rules: M10
+func TestFault_IsPartialOnlyIfItIsOnEveryReplica(t *testing.T) {
 	now := func() time.Time { return time.Unix(1000, 0) }
 	some := NewTable(nil, "a", now)
 	some.Raise(Fault{Cause: api.CauseDestinationFailing, Queue: "out", Partial: true})

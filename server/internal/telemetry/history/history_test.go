@@ -81,7 +81,8 @@ func (w *world) size() (records, bytes int) {
 	return records, bytes
 }
 
-func TestM8FailedWriteIsRepeatedAndCountedOnce(t *testing.T) {
+// Rules: M8
+func TestHistory_FailedWriteIsRepeatedAndCountedOnce(t *testing.T) {
 	for name, fault := range map[string]faults.Fault{
 		"lost response":        {DropResponse: true},
 		"lost second response": {DropResponse: true, After: 1},
@@ -107,7 +108,8 @@ func TestM8FailedWriteIsRepeatedAndCountedOnce(t *testing.T) {
 	}
 }
 
-func TestM8ConcurrentReplicasLoseNothing(t *testing.T) {
+// Rules: M8
+func TestHistory_ConcurrentReplicasLoseNothing(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.replica(), w.replica()
 	a.Add(1, Point{Enqueued: 1})
@@ -118,7 +120,8 @@ func TestM8ConcurrentReplicasLoseNothing(t *testing.T) {
 	w.requireEnqueued(3, 3)
 }
 
-func TestM8OutageKeepsAtMostAnHour(t *testing.T) {
+// Rules: M8
+func TestHistory_OutageKeepsAtMostAnHour(t *testing.T) {
 	w := newWorld(t)
 	r := w.replica()
 	w.store.Inject(faults.Any, faults.Fault{Refuse: true})
@@ -132,7 +135,8 @@ func TestM8OutageKeepsAtMostAnHour(t *testing.T) {
 	w.requireEnqueued(236, 236)
 }
 
-func TestM8RestartsAddNoRecords(t *testing.T) {
+// Rules: M8
+func TestHistory_RestartsAddNoRecords(t *testing.T) {
 	w := newWorld(t)
 	for range 30 {
 		r := w.replica()
@@ -145,7 +149,8 @@ func TestM8RestartsAddNoRecords(t *testing.T) {
 	w.requireEnqueued(30, 30)
 }
 
-func TestM8OldPointsExpireAndTheirRecordsAreReused(t *testing.T) {
+// Rules: M8
+func TestHistory_OldPointsExpireAndTheirRecordsAreReused(t *testing.T) {
 	w := newWorld(t)
 	began := w.now
 	w.record(Point{Enqueued: 1})
@@ -160,7 +165,8 @@ func TestM8OldPointsExpireAndTheirRecordsAreReused(t *testing.T) {
 	require.EqualValues(t, 1, n)
 }
 
-func TestM8RecordingContinuesAfterTheClockIsSetBack(t *testing.T) {
+// Rules: M8
+func TestHistory_RecordingContinuesAfterTheClockIsSetBack(t *testing.T) {
 	w := newWorld(t)
 	w.record(Point{Enqueued: 1})
 	w.skew = -10 * time.Minute
@@ -170,14 +176,15 @@ func TestM8RecordingContinuesAfterTheClockIsSetBack(t *testing.T) {
 	w.requireEnqueued(3, 3)
 }
 
-func TestM8UnreadableRecordIsReplaced(t *testing.T) {
+// Rules: M8
+func TestHistory_UnreadableRecordIsReplaced(t *testing.T) {
 	w, g := newWorld(t), hourRing()
 	require.NoError(t, w.store.PutRecord(t.Context(), storage.PutRecordParams{Kind: g.kind(), Name: g.name(1, w.now), Body: []byte("garbage")}))
 	w.record(Point{Enqueued: 1})
 	w.requireEnqueued(1, 1)
 }
 
-func TestRecentRereadsOnlyChangedRecords(t *testing.T) {
+func TestHistory_RecentRereadsOnlyChangedRecords(t *testing.T) {
 	w := newWorld(t)
 	r := w.replica()
 	for i, wantReads := range []int{1, 0, 1} {
@@ -192,7 +199,8 @@ func TestRecentRereadsOnlyChangedRecords(t *testing.T) {
 	}
 }
 
-func TestM8BacklogIsDerivedBetweenCounts(t *testing.T) {
+// Rules: M8
+func TestHistory_BacklogIsDerivedBetweenCounts(t *testing.T) {
 	w := newWorld(t)
 	w.record()
 	w.record(Point{Enqueued: 10})
@@ -212,7 +220,8 @@ func TestM8BacklogIsDerivedBetweenCounts(t *testing.T) {
 	require.Equal(t, []int64{129, 150}, []int64{day.Backlog, day.Peak})
 }
 
-func TestM8MainErrorSurvivesManyDistinctErrors(t *testing.T) {
+// Rules: M8
+func TestHistory_MainErrorSurvivesManyDistinctErrors(t *testing.T) {
 	w := newWorld(t)
 	w.record(Failure("earlier"), Failure("earlier"), Failure("earlier"), Failure("earlier"))
 	for range 4 {
@@ -228,7 +237,8 @@ func TestM8MainErrorSurvivesManyDistinctErrors(t *testing.T) {
 	require.Equal(t, "timeout", w.read(24*time.Hour).Total().Errors.Top())
 }
 
-func TestM8ErrorsThatDifferInAnIDCountAsOne(t *testing.T) {
+// Rules: M8
+func TestHistory_ErrorsThatDifferInAnIDCountAsOne(t *testing.T) {
 	w := newWorld(t)
 	events := []Point{Failure("timeout"), Failure("timeout"), Failure("timeout")}
 	for i := range 10 {
@@ -238,7 +248,8 @@ func TestM8ErrorsThatDifferInAnIDCountAsOne(t *testing.T) {
 	require.Equal(t, "order …: HTTP 503", w.read(time.Hour).Total().Errors.Top())
 }
 
-func TestM8ErrorsAreShortAndValid(t *testing.T) {
+// Rules: M8
+func TestHistory_ErrorsAreShortAndValid(t *testing.T) {
 	for _, text := range []string{strings.Repeat("é", 1000), "a" + strings.Repeat("\xff", 1000), "\nfirst\nsecond"} {
 		got := Failure(text).Errors.Top()
 		require.True(t, got != "" && len(got) <= maxErrorBytes && utf8.ValidString(got) && !strings.Contains(got, "\n"), "%q", got)
@@ -253,7 +264,8 @@ func busy() Point {
 	return p.plus(Failure("1 "+strings.Repeat("e", 2000)), 0).plus(LostBy(strings.Repeat("w", 255)), 0)
 }
 
-func TestM8WritesAndCountsDoNotGrowWithTheQueues(t *testing.T) {
+// Rules: M8
+func TestHistory_WritesAndCountsDoNotGrowWithTheQueues(t *testing.T) {
 	w := newWorld(t)
 	r := w.replica()
 	for id := range int64(20_000) {
@@ -270,7 +282,8 @@ func TestM8WritesAndCountsDoNotGrowWithTheQueues(t *testing.T) {
 	w.requireEnqueued(2, 2) // the busiest queue is kept
 }
 
-func TestM8ThousandBusyQueuesNeedUnder200MB(t *testing.T) {
+// Rules: M8
+func TestHistory_ThousandBusyQueuesNeedUnder200MB(t *testing.T) {
 	need.Slow(t, "writes a day of history")
 	w, p := newWorld(t), busy()
 	// One write fills a record as much as twenty do, and both rings end up full. The shards are
