@@ -83,7 +83,7 @@ func describeUnready(err error) string {
 	return "not ready: " + api.AsError(err).Message
 }
 
-// watchReady probes the database and its schema until ctx ends (D7).
+// watchReady probes the database and its schema until ctx ends.
 func (s *Server) watchReady(ctx context.Context) {
 	for tick := time.Tick(readyInterval); ; {
 		select {

@@ -179,7 +179,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 	}
 }
 
-// A worker repeats a completion whose follow-ups have no room up to roomRetries times (K11).
+// A worker repeats a completion whose follow-ups have no room up to roomRetries times.
 const roomRetries, roomPause = 30, time.Second
 
 // complete completes h. The work has succeeded, so it does without a result that cannot be stored.

@@ -27,7 +27,7 @@ func enqueuePolicy(idempotent bool) retryPolicy {
 }
 
 // produce sends a producer RPC, such as Enqueue or Cancel. If the RPC fails and a retry is safe,
-// produce retries until the client's request timeout expires (K12).
+// produce retries until the client's request timeout expires.
 func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op string, mayRetry retryPolicy,
 	rpc func(context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
 ) (*Resp, error) {

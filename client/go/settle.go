@@ -126,7 +126,7 @@ func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, err
 }
 
 // releaseUnhandled returns a message for which the caller has no handler. The server shows the
-// reason, chooses the delay and decides whether the attempt counts (K15).
+// reason, chooses the delay and decides whether the attempt counts.
 func (h *Handle) releaseUnhandled(ctx context.Context, reason string) (Settled, error) {
 	req := &queueboxv1.ReleaseRequest{
 		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, UnhandledError: wireText(reason),

@@ -27,7 +27,7 @@ const waitingForDatabase = "waiting for the database"
 type listenerTLS map[net.Listener]*tls.Config
 
 // awaitStore opens the store, and tries again for as long as the database is temporarily
-// unavailable (D24). Meanwhile the listeners answer with the cause.
+// unavailable. Meanwhile the listeners answer with the cause.
 func awaitStore(ctx context.Context, listeners listenerTLS, c storage.Config) (store storage.Store, err error) {
 	var cause atomic.Value
 	stopAnswering := func() {}

@@ -26,7 +26,7 @@ type doctorCmd struct {
 }
 
 // Run checks the database and prints the findings. It returns an error if any finding has the
-// severity "fault", which means that QueueBox cannot run correctly on this database (D21).
+// severity "fault", which means that QueueBox cannot run correctly on this database.
 func (c *doctorCmd) Run(a *app) error {
 	if err := a.loader.Finish(&c.StorageOptions, &c.ConnectionOptions); err != nil {
 		return usageError{err}

@@ -16,7 +16,7 @@ import (
 const urlFileInterval = 2 * time.Second
 
 // urlFile is the file named by --storage-file or --listen-url-file, whose credentials may change
-// while the server runs (D25).
+// while the server runs.
 type urlFile struct {
 	// name identifies the file in logs and faults.
 	name string

@@ -103,7 +103,7 @@ const (
 	// Abandonable marks a scan whose result has no other user, so it is skipped if its caller left.
 	Abandonable
 
-	// RunsDuringFault marks an operation that runs even while the schema is unusable (D7).
+	// RunsDuringFault marks an operation that runs even while the schema is unusable.
 	RunsDuringFault
 	// TakesExpired marks an operation that takes over messages whose leases have expired. It is
 	// rejected until the replicas have undone their unconfirmed claims (C20).

@@ -21,7 +21,7 @@ import (
 )
 
 // What a receiver needs to understand an event is stored in attributes, which routers copy, workers
-// read and producers can set (RL9, RL10).
+// read and producers can set.
 const (
 	// keyAttribute holds the key if the ordering key cannot: it is empty, binary or too long.
 	keyAttribute = "kafka-key"

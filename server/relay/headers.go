@@ -29,7 +29,7 @@ const (
 )
 
 // Metadata keys that record where a message entered QueueBox. Sources and routers set them. An
-// external system that sends an event to a source cannot set them (IN6). A producer that calls
+// external system that sends an event to a source cannot set them. A producer that calls
 // Enqueue can.
 const (
 	sourceMetadata  = "queuebox.source"
@@ -40,7 +40,7 @@ const (
 // maxKeyHeaderBytes is the size of the longest key that is sent as a header. Peers limit headers.
 const maxKeyHeaderBytes = 1024
 
-// deliveryID returns the X-Message-Id header of a message, which is a hash of its message id (OB2).
+// deliveryID returns the X-Message-Id header of a message, which is a hash of its message id.
 // A message id includes the queue's random id and the message's creation time. Different messages
 // therefore get different headers, even after a database restore or in separate databases.
 func deliveryID(ref storage.Ref) string {
@@ -136,7 +136,7 @@ func (d *destination) addAttribute(out *Delivery, attributes map[string]string, 
 	}
 }
 
-// addOwnHeaders adds the configured headers and the relay's headers (OB2).
+// addOwnHeaders adds the configured headers and the relay's headers.
 func (d *destination) addOwnHeaders(h map[string]string, m *storage.Message, id string) {
 	maps.Copy(h, d.headers)
 	set := func(name, value string) {
@@ -158,7 +158,7 @@ func (d *destination) addOwnHeaders(h map[string]string, m *storage.Message, id 
 }
 
 // addEventHeaders adds the headers of a CloudEvent in binary mode: the attributes that the message
-// has and, with the format cloudevents, the required ones that it lacks (RL10).
+// has and, with the format cloudevents, the required ones that it lacks.
 func (d *destination) addEventHeaders(out *Delivery, m *storage.Message, attributes map[string]string) {
 	event := map[string]string{}
 	if d.cloudEvents {
@@ -200,7 +200,7 @@ func isCredential(name string) bool {
 func normalName(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "-") }
 
 // isReserved reports whether a header belongs to the relay, to authentication or to the transport.
-// The configuration cannot add such a header (OB3).
+// The configuration cannot add such a header.
 func (d *destination) isReserved(name string) bool {
 	switch name = normalName(name); name {
 	case "x-message-id", "x-topic", "x-attempt", "x-message-key", "x-sequence", "x-source", "x-inbox-id", "x-idempotency-key",

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// connectHold is how long a failure to connect holds a destination (OB6).
+	// connectHold is how long a failure to connect holds a destination.
 	connectHold = 3 * time.Second
 	// maxHold limits the hold after a Retry-After. No command can end a hold, whereas the refused
 	// message, which waits for the whole period, can be rescheduled.
@@ -25,7 +25,7 @@ const (
 	maxSpread = time.Minute
 )
 
-// holds says until when this replica sends nothing to a destination, or to one of its groups (OB6).
+// holds says until when this replica sends nothing to a destination, or to one of its groups.
 type holds struct {
 	mu sync.Mutex
 	// byGroup has the hold of the whole destination under the empty name.

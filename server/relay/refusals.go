@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// This file reports the events that a source receives and does not store, whatever the reason (IN11).
+// This file reports the events that a source receives and does not store, whatever the reason.
 
 // CodeUnauthenticated means that a webhook request failed verification.
 const CodeUnauthenticated = "unauthenticated"

@@ -42,7 +42,7 @@ func recipientOf(address, group string) recipient {
 }
 
 // streak describes consecutive failures that leave their messages in the queue. A long streak
-// becomes the destination's fault in the diagnosis (OB13). It has no effect on sending.
+// becomes the destination's fault in the diagnosis. It has no effect on sending.
 type streak struct {
 	recipient   recipient
 	failures    int

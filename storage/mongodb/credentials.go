@@ -22,8 +22,7 @@ import (
 // defaultPoolSize is the driver's default limit on the connections to each host.
 const defaultPoolSize = 100
 
-// newClient returns a client whose new connections use the current password and client certificate
-// (D25).
+// newClient returns a client whose new connections use the current password and client certificate.
 func newClient(cfg Config, o *options.ClientOptions) (*mongo.Client, error) {
 	current := core.NewReloader(o, cfg.URL, cfg.CurrentURL, driverOptions, cfg.Log())
 	if o.TLSConfig != nil && len(o.TLSConfig.Certificates) > 0 {

@@ -78,7 +78,7 @@ type firstInSlot struct {
 }
 
 // firstInSlots returns the oldest message for each value of message.Slot that matches the
-// condition. It reads one index entry per value, however many messages share that value (O8).
+// condition. It reads one index entry per value, however many messages share that value.
 func (s *Store) firstInSlots(ctx context.Context, queue int64, condition bson.D, limit int) (found []firstInSlot, err error) {
 	cursor, err := s.collection.Aggregate(ctx, []bson.D{
 		doc("$match", doc("queue", queue, "slot", condition)),

@@ -18,8 +18,7 @@ import (
 )
 
 // schemaVersion is the schema version that this build creates. It is stored in the document whose
-// queue id is catalogID. This build also accepts later versions up to 99, which are compatible
-// (D7).
+// queue id is catalogID. This build also accepts later versions up to 99, which are compatible.
 const schemaVersion = 1
 
 const (

@@ -23,7 +23,7 @@ const selectionTimeout = 3 * time.Second
 
 // driverParameters lists, in lower case, the URL parameters that are passed to the driver
 // unchecked. parseURL refuses unknown parameters, because the driver would silently ignore a
-// misspelled one (D13).
+// misspelled one.
 func driverParameters() []string {
 	return strings.Fields(`appname authmechanism authmechanismproperties authsource compressors connecttimeoutms directconnection
 		heartbeatfrequencyms localthresholdms maxconnecting maxidletimems maxpoolsize minpoolsize replicaset retryreads retrywrites

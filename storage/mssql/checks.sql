@@ -16,11 +16,11 @@ FROM sys.databases AS d
 WHERE d.name = DB_NAME()
 
 -- name: writable
--- Returns READ_ONLY for a read-only database or a secondary replica, and READ_WRITE otherwise (D15).
+-- Returns READ_ONLY for a read-only database or a secondary replica, and READ_WRITE otherwise.
 SELECT COALESCE(CAST(DATABASEPROPERTYEX(DB_NAME(), 'Updateability') AS nvarchar(128)), N'') AS updateability
 
 -- name: catalog
--- Lists the objects in the schema (D7). A login sees a procedure only if it has a permission on it.
+-- Lists the objects in the schema. A login sees a procedure only if it has a permission on it.
 -- The extra row "hidden procedure" warns that the login may not see every procedure.
 -- NOLOCK avoids waiting for the uncommitted schema changes of other applications.
 SELECT CASE o.type WHEN 'U' THEN N'table ' WHEN 'P' THEN N'procedure ' WHEN 'SO' THEN N'sequence '
@@ -35,13 +35,13 @@ UNION ALL
 SELECT N'hidden procedure' WHERE COALESCE(HAS_PERMS_BY_NAME(N'queuebox', N'SCHEMA', N'VIEW DEFINITION'), 0) = 0
 
 -- name: columns
--- Lists the columns of the tables in the schema (D7).
+-- Lists the columns of the tables in the schema.
 SELECT N'column ' + t.name + N'.' + c.name AS name
 FROM sys.tables AS t WITH (NOLOCK) JOIN sys.columns AS c WITH (NOLOCK) ON c.object_id = t.object_id
 WHERE t.schema_id = SCHEMA_ID(N'queuebox')
 
 -- name: counters
--- Returns a name and repair statements for each identity column that is behind the stored ids (I5).
+-- Returns a name and repair statements for each identity column that is behind the stored ids.
 -- The rows are read before the counters, so that a concurrent insert cannot cause a false report.
 --
 -- Neither repair can lower a counter. DBCC CHECKIDENT without a value only raises it to the table's

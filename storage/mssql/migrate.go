@@ -19,7 +19,7 @@ var schemaFiles embed.FS
 // checkSQL returns the named statement of checks.sql.
 func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
-// loadSchema returns the schema that this build requires (D7).
+// loadSchema returns the schema that this build requires.
 func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
 	return schema.Load(schemaFiles, schema.Dialect{
 		Prefix: string(name) + ".", Rewrite: name.Rewrite,

@@ -22,7 +22,7 @@ type target struct {
 	config msdsn.Config
 	schema sqlfile.Schema
 	hosts  *hosts
-	// current, if not nil, provides the credentials for each new connection (D25).
+	// current, if not nil, provides the credentials for each new connection.
 	current *core.Reloader[target]
 }
 

@@ -1,7 +1,7 @@
 -- Inspects the schema and the database. These statements are not templates.
 
 -- name: catalog
--- Lists the objects in the database (D7). CONVERT gives all branches the same collation.
+-- Lists the objects in the database. CONVERT gives all branches the same collation.
 SELECT CONVERT(CONCAT('table ', table_name) USING utf8mb4) AS name FROM information_schema.tables WHERE table_schema = DATABASE()
 UNION ALL
 SELECT IF(index_name = 'PRIMARY', CONVERT(CONCAT('primary key of ', table_name) USING utf8mb4), CONVERT(CONCAT('index ', index_name) USING utf8mb4))
@@ -11,12 +11,12 @@ SELECT CONCAT(IF(routine_type = 'FUNCTION', 'function ', 'procedure '), CONVERT(
 FROM information_schema.routines WHERE routine_schema = DATABASE()
 
 -- name: columns
--- Lists the columns of the tables in the database (D7).
+-- Lists the columns of the tables in the database.
 SELECT CONCAT('column ', CONVERT(table_name USING utf8mb4), '.', CONVERT(column_name USING utf8mb4))
 FROM information_schema.columns WHERE table_schema = DATABASE()
 
 -- name: writable
--- Returns the read-only settings (D15), and whether a commit has waited for seconds.
+-- Returns the read-only settings, and whether a commit has waited for seconds.
 -- An account sees its own sessions without a privilege. Those may be queued behind another account's
 -- commit, in a state that does not name the standby.
 SELECT @@global.read_only, @@global.innodb_read_only, EXISTS (SELECT 1 FROM information_schema.processlist

@@ -127,7 +127,7 @@ func planMigration(ctx context.Context, conn *sql.Conn, c Config, exists bool) (
 // dropAndCreate matches the start of the two statements with which a migration defines a procedure.
 var dropAndCreate = regexp.MustCompile(`DROP PROCEDURE IF EXISTS \w+;\s+(-- \+goose StatementBegin\s+)CREATE PROCEDURE`)
 
-// loadSchema returns the schema that this build requires (D7).
+// loadSchema returns the schema that this build requires.
 func loadSchema(server serverInfo, c Config) (*schema.Schema, error) {
 	catalog := checkSQL("catalog")
 	if server.proceduresHidden {

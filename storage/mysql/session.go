@@ -18,7 +18,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
-// sessionSettings overrides server defaults that could affect the store (D1). The less obvious
+// sessionSettings overrides server defaults that could affect the store. The less obvious
 // settings are:
 //   - sql_mode makes the server reject values that do not fit, instead of truncating them.
 //   - auto_increment_* makes the ids of a multi-row INSERT consecutive.

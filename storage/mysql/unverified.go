@@ -11,7 +11,7 @@ import (
 )
 
 // refuseUnverifiedEngine returns an error if the server is TiDB, Vitess or the Vitess-based
-// PlanetScale (D23). Call it before applying the session settings, which these engines may reject
+// PlanetScale. Call it before applying the session settings, which these engines may reject
 // with an error that does not name the cause.
 //
 // TiDB reports a version such as 8.0.11-TiDB-v8.5.3:

@@ -250,7 +250,7 @@ type callback struct {
 }
 
 // examine returns the steps of one transaction of examineBatches. It locks the callbacks, their
-// groups and the records, in that order (D12).
+// groups and the records, in that order.
 func (t *transaction) examine(keys namedKeys) []step {
 	var (
 		batches []*batch

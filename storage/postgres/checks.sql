@@ -30,7 +30,7 @@ SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
     coalesce((SELECT last_value FROM pg_sequences WHERE schemaname = 'queuebox' AND sequencename = 'message_position'), 0)
 
 -- name: catalog
--- Lists the objects in the schema (D7). It starts from pg_depend, because pg_class and pg_proc have
+-- Lists the objects in the schema. It starts from pg_depend, because pg_class and pg_proc have
 -- no index that begins with the schema.
 WITH member AS MATERIALIZED (
     SELECT classid, objid FROM pg_depend
@@ -51,13 +51,13 @@ SELECT CASE p.prokind WHEN 'p' THEN 'procedure ' ELSE 'function ' END || p.prona
 FROM member m JOIN pg_proc p ON p.oid = m.objid WHERE m.classid = 'pg_proc'::regclass
 
 -- name: columns
--- Lists the columns of the tables in the schema (D7).
+-- Lists the columns of the tables in the schema.
 SELECT 'column ' || c.relname || '.' || a.attname
 FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
 WHERE c.relnamespace = to_regnamespace('queuebox') AND c.relkind IN ('r', 'p') AND a.attnum > 0 AND NOT a.attisdropped
 
 -- name: counters
--- Returns a name and a repair statement for each counter that is behind the stored ids (I5).
+-- Returns a name and a repair statement for each counter that is behind the stored ids.
 --
 -- A repair cannot lower a sequence. Repairs run one at a time, and each first checks that the
 -- sequence is still behind. The new value leaves a gap that concurrent calls to nextval cannot

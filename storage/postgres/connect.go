@@ -63,7 +63,7 @@ func (s *Store) openPool(ctx context.Context, t target, current *core.Reloader[t
 }
 
 // configure sets up one connection of the pool. The connection gets prepared statements and session
-// settings only if no other client can use its session (D14).
+// settings only if no other client can use its session.
 func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
 	// pgx needs the query mode before it connects, when it is not yet known whether the session is
 	// shared. Choose prepared statements unless the store already knows that sessions are shared. If

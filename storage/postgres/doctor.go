@@ -57,7 +57,7 @@ func (s *Store) checkCommit(ctx context.Context) ([]storage.Finding, error) {
 	return nil, nil
 }
 
-// startupFaults checks the database's version, encoding, durability (D9) and use of Citus (D23).
+// startupFaults checks the database's version, encoding, durability (D9) and use of Citus.
 func (s *Store) startupFaults(ctx context.Context) (faults doctor.Startup, err error) {
 	rows, err := s.query(ctx, checkSQL("startup"))
 	if err != nil {

@@ -124,7 +124,7 @@ func (s keyDriver) OutdatedGroups(ctx context.Context, ids []int64) ([]int64, er
 }
 
 // Repair implements core.KeyDriver. Promoting a head can wait for its group, so the groups among
-// ids are locked in a transaction of their own (D12).
+// ids are locked in a transaction of their own.
 func (s keyDriver) Repair(ctx context.Context, ids []int64) (core.RepairedKeys, error) {
 	out, groups, err := s.repairOrderingKeys(ctx, ids)
 	if errors.Is(err, storage.ErrLocked) {

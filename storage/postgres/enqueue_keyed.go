@@ -89,7 +89,7 @@ func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessa
 
 // beginKeyed returns the steps that set the lock timeout and lock the ordering keys. These steps
 // must come first in the transaction, because message positions must be allocated while the
-// ordering keys are locked (D12).
+// ordering keys are locked.
 func (s *Store) beginKeyed(ordering namedKeys, wait storage.LockWait) []step {
 	if len(ordering) > 0 {
 		return s.lockOrCreateKeys(ordering, wait)

@@ -75,7 +75,7 @@ func rolledBack(err error) bool {
 	}
 }
 
-// retryable reports whether err is a transient conflict (D2).
+// retryable reports whether err is a transient conflict.
 func retryable(err error) bool {
 	c := code(err)
 	return c == codeSerializationFailure || c == codeDeadlockDetected || keyConflict(err)

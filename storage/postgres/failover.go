@@ -17,7 +17,7 @@ var (
 	errNotReplicated = errors.New("the synchronous standby did not confirm the commit in time")
 )
 
-// unwritable replaces the connections and returns an error that wraps storage.ErrReadOnly (D15).
+// unwritable replaces the connections and returns an error that wraps storage.ErrReadOnly.
 // Unless the database is read-only, the cause is a missing synchronous standby.
 func (s *Store) unwritable(readOnly bool) error {
 	s.reconnect()

@@ -25,7 +25,7 @@ type followUpsArgs struct {
 }
 
 // completeOnce completes a message and enqueues its follow-up messages in one transaction (S10).
-// The first round trip locks the ordering and idempotency keys (D12), allocates positions and
+// The first round trip locks the ordering and idempotency keys, allocates positions and
 // settles the message. If that succeeds, the second inserts the follow-ups and makes the next
 // message of each ordering key claimable.
 func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait storage.LockWait) (out storage.SettleResult, again bool, err error) {

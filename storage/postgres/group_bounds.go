@@ -13,7 +13,7 @@ import (
 const maxWaitingCursors = 8
 
 // groupBounds says where the scans of a group's members start, so that they skip the index entries
-// of earlier members, which an old snapshot preserves (C12). A zero bound skips nothing.
+// of earlier members, which an old snapshot preserves. A zero bound skips nothing.
 //
 // The bounds change only under the group's lock. A transaction that adds members lowers them after
 // it has taken that lock, so another may raise them past members that it cannot see yet.

@@ -36,7 +36,7 @@ type ingestion struct {
 }
 
 // moveOnce runs one transaction of MoveIncoming. It locks the ordering keys and then the incoming
-// rows (D12), allocates message positions, locks the idempotency keys and inserts the messages.
+// rows, allocates message positions, locks the idempotency keys and inserts the messages.
 func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res storage.IngestResult, again bool, err error) {
 	var in ingestion
 	t, err := s.change(ctx, "ingest", func(t *transaction) []step {

@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// namedKeys is a list of distinct ordering keys in lock order: by queue, then by name bytes (D12).
+// namedKeys is a list of distinct ordering keys in lock order: by queue, then by name bytes.
 type namedKeys []core.Key
 
 // keyNamesArgs lists ordering keys.
@@ -49,7 +49,7 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind
 }
 
 // withKeys adds steps around the given ones, unless none of refs has an odd position. The first
-// locks the ordering keys of those messages (D12). The last ones update the head (the one claimable
+// locks the ordering keys of those messages. The last ones update the head (the one claimable
 // message) of each key, and finish the transaction.
 func (t *transaction) withKeys(refs []storage.Ref, wait storage.LockWait, steps ...step) []step {
 	return t.lockAndPromote(&t.sql.LockKeys, refs, wait, steps)

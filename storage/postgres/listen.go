@@ -24,7 +24,7 @@ const (
 	// maxNotify keeps a NOTIFY payload below PostgreSQL's limit of 8000 bytes.
 	maxNotify = 7900
 	// pingInterval is how long the LISTEN connection may be idle before a ping, and also the ping's
-	// timeout (W5).
+	// timeout.
 	pingInterval = 500 * time.Millisecond
 	// Bounds of the reconnect backoff.
 	minReconnect = 75 * time.Millisecond
@@ -238,7 +238,7 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 }
 
 // connectListener opens a connection for LISTEN. It returns errListenPooled if a connection pooler
-// may share the session with other clients, which would then receive the notifications (D14).
+// may share the session with other clients, which would then receive the notifications.
 func (s *Store) connectListener(ctx context.Context) (*pgx.Conn, error) {
 	config := s.listen.Get().connConfig()
 	dial := &dialer{dial: config.DialFunc}

@@ -11,7 +11,7 @@ import (
 )
 
 // generation is a period in which the database was not restored, failed over or moved. When a new
-// generation begins, the store checks its sequences (I5) and discards its scan cursors (I6).
+// generation begins, the store checks its sequences and discards its scan cursors.
 type generation struct {
 	id string // from the generation statement of checks.sql
 	// position is the last value read from the message position sequence. If a later read returns a
@@ -73,7 +73,7 @@ func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
 	return nil
 }
 
-// restoreGuard is a WITH query that makes a statement fail while pg_restore is running (I7). The
+// restoreGuard is a WITH query that makes a statement fail while pg_restore is running. The
 // query names indexes that do not exist until pg_restore has loaded the rows. PostgreSQL must
 // resolve those names, but it never executes the query, because the statement does not read from it.
 const restoreGuard = `restored AS (SELECT 'queuebox.queue_pkey'::regclass, 'queuebox.message_pkey'::regclass,

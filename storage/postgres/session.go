@@ -16,7 +16,7 @@ import (
 )
 
 // sessionSettings configures each session. Behind a pooler, transactionSettings is used instead.
-// The planner options keep query plans stable although table statistics change rapidly (C12). The
+// The planner options keep query plans stable although table statistics change rapidly. The
 // timeouts limit lock waits and end the transactions of an unreachable QueueBox replica, which
 // releases their locks.
 //
@@ -185,7 +185,7 @@ func (s *Store) transact(ctx context.Context, op string, first []step, next func
 }
 
 // withConn calls f to run a transaction on a connection from s.pool. It calls f again if a retry is
-// safe (D2, D8), and converts the final error with classify.
+// safe (D8), and converts the final error with classify.
 func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn *pgxpool.Conn, rerun bool) error) error {
 	err := core.RunTx(ctx, func(rerun bool) error {
 		conn, err := s.acquire(ctx)

@@ -44,7 +44,7 @@ type Store struct {
 	// itself.
 	proxied atomic.Bool
 	// pooled is set if a pooler may share the store's sessions with other clients. From then on,
-	// the store creates no prepared statements or session settings (D14).
+	// the store creates no prepared statements or session settings.
 	pooled        atomic.Bool
 	reconnected   core.Cooldown
 	standbyMissed atomic.Bool

@@ -130,7 +130,7 @@ func (t *transaction) finishIf(needed bool) []step {
 }
 
 // finish returns the step that locks and updates the groups and then the batches whose messages
-// have changed. It must follow all changes to messages, and the promotion of heads (D12). The locks
+// have changed. It must follow all changes to messages, and the promotion of heads. The locks
 // take one more round trip, and the updates share that of the commit.
 func (t *transaction) finish() step {
 	var reported string

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/doctor"
 )
 
-// refuseUnverifiedEngine refuses CockroachDB and YugabyteDB (D23). It reads the parameters that the
+// refuseUnverifiedEngine refuses CockroachDB and YugabyteDB. It reads the parameters that the
 // server reports at login, because these engines may reject the store's first statement with an
 // error that does not name the cause.
 //
@@ -27,7 +27,7 @@ func refuseUnverifiedEngine(_ context.Context, conn *pgconn.PgConn) error {
 	return nil
 }
 
-// checkCitus adds a fault for each of the store's tables that the Citus extension manages (D23).
+// checkCitus adds a fault for each of the store's tables that the Citus extension manages.
 // Having Citus installed is not a fault in itself, because tables that it does not manage behave as
 // usual.
 //

@@ -145,10 +145,10 @@ func checkSettings(settings map[string]string, schema sqlfile.Schema) error {
 }
 
 // connConfig returns the configuration for a connection outside the pool. The connection may
-// lead to a pooler, so the caller must not create session state on it (D14).
+// lead to a pooler, so the caller must not create session state on it.
 func (t target) connConfig() *pgx.ConnConfig { return t.config.ConnConfig.Copy() }
 
-// reloader returns the source of the configurations for new connections (D25). t is the parsed form
+// reloader returns the source of the configurations for new connections. t is the parsed form
 // of raw, and current, if not nil, returns later versions of raw.
 func (t target) reloader(raw string, current func() string, log *slog.Logger) *core.Reloader[target] {
 	first := t.config.ConnConfig

@@ -19,7 +19,7 @@ const (
 	// vacuumInterval is how often a replica checks whether any table needs VACUUM.
 	vacuumInterval = 5 * time.Second
 	// The check is put off until the store has used vacuumCalls connections since the last one, so
-	// that an idle replica rarely runs it (D18).
+	// that an idle replica rarely runs it.
 	vacuumCalls = 50
 	// A table needs VACUUM when the number of obsolete row versions reaches two thresholds:
 	// vacuumRows, and vacuumShare times the number of live rows. The second makes VACUUM less

@@ -1,7 +1,7 @@
 -- Inspects the schema and the database. These statements are not templates.
 
 -- name: catalog
--- Lists the objects in the file (D7). SQLite cannot drop a primary key, so the query lists one for
+-- Lists the objects in the file. SQLite cannot drop a primary key, so the query lists one for
 -- every table that exists.
 SELECT type || ' ' || name AS name FROM sqlite_schema
 UNION ALL
@@ -13,12 +13,12 @@ SELECT 'primary key of ' || name FROM sqlite_schema WHERE type = 'table'
 SELECT type, name, lower(name) FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*' ORDER BY name
 
 -- name: columns
--- Lists the columns of the ordinary tables in the file (D7).
+-- Lists the columns of the ordinary tables in the file.
 SELECT 'column ' || t.name || '.' || c.name
 FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c WHERE t.type = 'table' AND t.rootpage > 0
 
 -- name: counters
--- Returns a name and a repair statement if message_sequence is behind the stored ids (I5). The
+-- Returns a name and a repair statement if message_sequence is behind the stored ids. The
 -- other counters use AUTOINCREMENT, which never returns an id below an existing row's.
 -- Indexes: primary keys.
 SELECT 'message_sequence', 'UPDATE message_sequence SET last = max(last, ' || used.id || ');'

@@ -15,8 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/doctor"
 )
 
-// Claiming, settling and purging messages all need disk space. The store provides it in three ways
-// (D22):
+// Claiming, settling and purging messages all need disk space. The store provides it in three ways:
 //   - Enqueue rejects messages before the disk is full, leaving space to process the backlog.
 //   - A reserve file holds space that other programs cannot take. The store deletes the file when
 //     a write finds the disk full.

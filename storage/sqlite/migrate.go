@@ -25,7 +25,7 @@ var schemaFiles embed.FS
 // checkSQL returns the named statement of checks.sql.
 func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
-// loadSchema returns the schema that this build requires (D7).
+// loadSchema returns the schema that this build requires.
 func loadSchema(cfg Config) (*schema.Schema, error) {
 	clock := cfg.ClockExpr
 	if clock == clockExpr {

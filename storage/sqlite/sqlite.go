@@ -325,7 +325,7 @@ func (s *Store) query(ctx context.Context, text string) (rows [][]string, err er
 	return rows, err
 }
 
-// checkWritable returns an error if the database file is read-only (D15). SQLite opens such a file
+// checkWritable returns an error if the database file is read-only. SQLite opens such a file
 // without an error.
 func (s *Store) checkWritable() error {
 	if err := writeAccess(s.cfg.Path); err != nil {

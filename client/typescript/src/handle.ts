@@ -31,7 +31,7 @@ const alreadySettled: Status = {
 const permanent =
   /^(INVALID_ARGUMENT|PAYLOAD_TOO_LARGE|IDEMPOTENCY_KEY_REUSED|PERMISSION_DENIED|QUEUE_NOT_FOUND|BATCH_NOT_FOUND|BATCH_CLOSED)$/;
 
-/** A completion whose follow-ups have no room is repeated once a second, this many times (K11). */
+/** A completion whose follow-ups have no room is repeated once a second, this many times. */
 const roomRetries = 30;
 
 /** Selects the settlement that follows one that the server has refused. */

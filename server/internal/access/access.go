@@ -83,7 +83,7 @@ const (
 	ActSignOut
 )
 
-// rules lists each action's name, its resource class (A15) and the roles that permit it (A5). Any
+// rules lists each action's name, its resource class and the roles that permit it (A5). Any
 // one of the roles is sufficient. The name appears in errors and audit records. The table is never
 // modified.
 var rules = [...]struct {
@@ -316,7 +316,7 @@ func (ac *Control) Interrupted(ctx context.Context, c *Caller) error {
 }
 
 // Hold counts a waiting call or a stream toward the principal's limit on how many may be open at
-// once (A10). The returned context is cancelled when the credential expires or is revoked (A8).
+// once. The returned context is cancelled when the credential expires or is revoked (A8).
 //
 // The operation must defer release with a pointer to its error. If the operation failed and the
 // credential is no longer valid, release replaces the error with ReasonUnauthenticated.

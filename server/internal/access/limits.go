@@ -62,7 +62,7 @@ const (
 // remove idle ones.
 const minSweepSize = 1024
 
-// principalLimits enforces auth.Limits (A10). It tracks usage by principal name, so replacing or
+// principalLimits enforces auth.Limits. It tracks usage by principal name, so replacing or
 // reloading a principal's credentials does not reset its usage.
 type principalLimits struct {
 	defaults auth.Limits
@@ -188,7 +188,7 @@ func (l *principalLimits) release(p *auth.Principal, kind Slot) {
 }
 
 // WaiterAllowance returns how many waiting calls the operator has allowed the principal of ctx, which
-// overrides its share of them (A15).
+// overrides its share of them.
 func (ac *Control) WaiterAllowance(ctx context.Context) int64 {
 	p := gate.From(ctx).Principal
 	if p == nil {
@@ -202,7 +202,7 @@ func (ac *Control) WaiterAllowance(ctx context.Context) int64 {
 }
 
 // OverShare records that the operation of ctx was refused because its principal holds its share of
-// the named resource (A16).
+// the named resource.
 func (ac *Control) OverShare(ctx context.Context, limit string) {
 	if u := gate.From(ctx); u.Principal != nil {
 		ac.Refused(ctx, u.Principal, u.Action, limit)
@@ -224,7 +224,7 @@ func (ac *Control) refuseConnection(ctx context.Context) error {
 	return err
 }
 
-// Quotas returns p's limits on queues and messages (A17). The defaults apply only to a tenant, which
+// Quotas returns p's limits on queues and messages. The defaults apply only to a tenant, which
 // is any principal that does not manage all queues.
 func (ac *Control) Quotas(p *auth.Principal) (l auth.Limits, tenant bool) {
 	if p == nil {
@@ -242,7 +242,7 @@ func (ac *Control) Quotas(p *auth.Principal) (l auth.Limits, tenant bool) {
 // AddsMessages reports whether a grant lets its holder add messages to a queue.
 func AddsMessages(g auth.Grant) bool { return g.Role != auth.Worker && g.Role != auth.Observer }
 
-// OverQuota returns err. If err is a refusal at a principal's quota, it first records it (A16).
+// OverQuota returns err. If err is a refusal at a principal's quota, it first records it.
 func (ac *Control) OverQuota(ctx context.Context, c *Caller, queue string, err error) error {
 	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Metadata["limit"] != "" {
 		ac.auditLog.countRefusal(c.Payer(), refusal.Metadata["limit"])

@@ -88,7 +88,7 @@ func (r *run) redriveWithinLimits(ctx context.Context, req *RedriveRequest, ms [
 		delay = 0
 	}
 	if slices.ContainsFunc(ms[:n], func(m storage.Message) bool { return m.OrderingKey != "" }) {
-		// The relay needs the time before it can claim these messages (RL8).
+		// The relay needs the time before it can claim these messages.
 		r.db.MarkRepair(ctx, r.queue.ID, store.RepairRedrive)
 	}
 	res, err = r.db.Redrive(ctx, storage.RedriveParams{
@@ -311,7 +311,7 @@ func (req *RescheduleRequest) readyTime(s *runState) time.Time {
 	return ready.Add(time.Millisecond - 1).Truncate(time.Millisecond)
 }
 
-// skip returns the reason not to give m the ready time, or zero (M4).
+// skip returns the reason not to give m the ready time, or zero.
 func (req *RescheduleRequest) skip(m *storage.Message, ready, now time.Time) SkipReason {
 	named := len(req.Filter.MessageIDs) > 0 || slices.Contains(req.Filter.Statuses, storage.StatusScheduled)
 	switch {

@@ -102,7 +102,7 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 	return err == nil && item.Err == nil, err
 }
 
-// admitFollowUps applies the limits of an enqueue to the follow-ups ms of item i (A17). All
+// admitFollowUps applies the limits of an enqueue to the follow-ups ms of item i. All
 // follow-ups of a request count as one call, like a batch.
 func (b *settleBatch) admitFollowUps(ctx context.Context, i int, ms []storage.NewMessage, queues map[string]storage.Queue, held *catalog.Reservation) error {
 	if b.in[i].UnlimitedFollowUps {

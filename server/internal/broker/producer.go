@@ -37,7 +37,7 @@ type EnqueueOptions struct {
 	// ExistingQueuesOnly makes the enqueue fail instead of creating a missing queue.
 	ExistingQueuesOnly bool
 	// OnlyQueueID, if set, makes the enqueue fail instead of reaching a later queue with the same
-	// name (SC8).
+	// name.
 	OnlyQueueID int64
 	// AllowReservedKeys accepts the keys of rejected events and of ticks. No client may have chosen them.
 	AllowReservedKeys bool

@@ -9,7 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Resolve resolves a message id or an idempotency key to a storage reference (M1). It first
+// Resolve resolves a message id or an idempotency key to a storage reference. It first
 // ingests a message that a client transaction has just committed under that key. If that message
 // was refused, the error gives the reason.
 func (b *Broker) Resolve(ctx context.Context, c access.Caller, t api.Target) (storage.Ref, error) {

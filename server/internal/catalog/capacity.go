@@ -21,7 +21,7 @@ type Reservation struct {
 	total    int64
 }
 
-// ReserveQuota reserves room for n messages in the quota of c's principal (A17). If the same
+// ReserveQuota reserves room for n messages in the quota of c's principal. If the same
 // transaction finishes a message, finished names that message's queue.
 func (cat *Catalog) ReserveQuota(ctx context.Context, c *access.Caller, held *Reservation, n int64, finished string) error {
 	p := c.Payer()

@@ -38,8 +38,8 @@ type Config struct {
 // Catalog caches queues by name. It does not cache misses, because any replica may create a queue
 // at any time.
 //
-// A cached queue may have been deleted, or lost in a database restore. Its id then matches no queue
-// (I1), and storage rejects calls that use the id. The broker then looks up the queue's name again
+// A cached queue may have been deleted, or lost in a database restore. Its id then matches no queue,
+// and storage rejects calls that use the id. The broker then looks up the queue's name again
 // (I2).
 type Catalog struct {
 	// Counts holds the message counts of each queue.

@@ -34,7 +34,7 @@ func KeyRetention(s *storage.QueueSettings) time.Duration {
 	return min(s.CompletedRetention, cmp.Or(s.DeadRetention, s.CompletedRetention))
 }
 
-// Check fails if the settings that a request asks for do not meet n (A18).
+// Check fails if the settings that a request asks for do not meet n.
 func (n RetentionNeed) Check(s *storage.QueueSettings) error {
 	kept := KeyRetention(s)
 	field := "queue.dead_retention_ms"

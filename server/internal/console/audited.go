@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// auditInterval is how long an audit record covers the live updates of a list (A9).
+	// auditInterval is how long an audit record covers the live updates of a list.
 	auditInterval = 10 * time.Minute
 	// maxAuditedLists limits the memory of auditedLists. Forgetting a list only adds a record.
 	maxAuditedLists = 1000

@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// This file diagnoses a queue from the dead letters that it holds (M9). The history plays no part,
+// This file diagnoses a queue from the dead letters that it holds. The history plays no part,
 // so the problem survives a restart, and ends as soon as they are redriven or purged.
 
 const (

@@ -82,7 +82,7 @@ func (dg *Diagnoser) ExplainQueue(ctx context.Context, c access.Caller, queue st
 
 // diagnose finds out why the messages of q are waiting, and remembers its problems. It serves
 // ExplainQueue, the console and the metrics. A scrape must write nothing, so diagnose cannot ask the
-// other replicas for their workers (M5). If details is set, the findings include Fault.Detail.
+// other replicas for their workers. If details is set, the findings include Fault.Detail.
 func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, details bool) (*diagnosis, error) {
 	s, err := dg.currentShared(ctx)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 )
 
-// This file holds the rules that diagnose a queue from its recent history (M9). They read only their
+// This file holds the rules that diagnose a queue from its recent history. They read only their
 // arguments, so every replica reaches the same result.
 
 const (

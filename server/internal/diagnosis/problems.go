@@ -14,7 +14,7 @@ import (
 )
 
 // This file reports the verdicts and faults of all queues at once, for the console's overview and
-// for queuebox_problem. It reads no messages (M9).
+// for queuebox_problem. It reads no messages.
 
 // Urgency ranks the queues of an overview.
 type Urgency int

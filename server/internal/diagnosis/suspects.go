@@ -18,7 +18,7 @@ import (
 )
 
 // This file decides which queues are diagnosed although nobody has asked about them, and keeps the
-// results (M9). Counts only select the queues. The causes come from Diagnoser.diagnose.
+// results. Counts only select the queues. The causes come from Diagnoser.diagnose.
 
 const (
 	// A survey examines at most maxExamined queues, and begins no examination after maxExamineTime.

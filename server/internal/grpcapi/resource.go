@@ -44,7 +44,7 @@ type Policy interface {
 	Refused(ctx context.Context, p *auth.Principal, action, limit string)
 }
 
-// Resource is memory that calls reserve, and that principals share (A15).
+// Resource is memory that calls reserve, and that principals share.
 type Resource struct {
 	limit  string
 	policy Policy

@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 )
 
-// checkHost rejects a request whose Host header could be the domain of a DNS rebinding attack (A14).
+// checkHost rejects a request whose Host header could be the domain of a DNS rebinding attack.
 func (c *Config) checkHost(r *http.Request) *api.Error {
 	host := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), ".")
 	_, err := netip.ParseAddr(host)

@@ -38,7 +38,7 @@ const (
 )
 
 // limiter bounds the connections of a listener and the memory of their requests and responses
-// (A11, IN1). A limit closes a connection of the principal that holds most (A15).
+// (IN1). A limit closes a connection of the principal that holds most.
 type limiter struct {
 	cfg *Config
 	// level is the level at which to log a connection that is closed to stay within a limit.

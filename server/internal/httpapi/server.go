@@ -172,7 +172,7 @@ func countFields(header http.Header) (n int) {
 	return n
 }
 
-// checkOrigin rejects cross-site browser requests (A14). Any web page can make a browser send a
+// checkOrigin rejects cross-site browser requests. Any web page can make a browser send a
 // request, even to a loopback listener. With DNS rebinding, the request appears to be same-origin,
 // but its Host header contains the attacker's domain. checkOrigin therefore checks the Host header
 // too.

@@ -1,6 +1,6 @@
 // Package schedule enqueues a message at each of a series of times, called ticks. There is no leader:
 // every replica enqueues every tick, and the tick's idempotency key ensures that only the first
-// enqueue adds a message (SC1).
+// enqueue adds a message.
 //
 // A [Definition] (definition.go) holds a schedule's options and computes its ticks (ticks.go). It
 // comes from one of two places:

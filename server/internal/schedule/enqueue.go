@@ -26,7 +26,7 @@ const (
 // TickStatuses returns the values of the "status" metric label, which tells what happened to a tick.
 func TickStatuses() []string { return []string{tickEnqueued, tickDuplicate, tickSkipped, tickMissed} }
 
-// errQueueGone makes the runner remove a stored schedule (SC8).
+// errQueueGone makes the runner remove a stored schedule.
 var errQueueGone = errors.New("the schedule's queue was deleted")
 
 // enqueueTick makes one attempt to enqueue a tick. It returns what happened to the tick.
@@ -61,8 +61,8 @@ func (s *Scheduler) enqueueTick(ctx context.Context, d *Definition, tick time.Ti
 		return tickDuplicate, nil
 	case res.Now.Sub(tick) >= d.CatchUp+KeyMargin:
 		// The enqueue committed very late. Another replica's message for this tick may already have
-		// been deleted along with its idempotency key, so the new message could be a duplicate
-		// (SC2). Cancel the new message, using a context without a deadline because ctx has
+		// been deleted along with its idempotency key, so the new message could be a duplicate.
+		// Cancel the new message, using a context without a deadline because ctx has
 		// probably expired.
 		_, err = s.broker.Cancel(context.WithoutCancel(ctx), s.caller, api.Target{Queue: m.Queue, IdempotencyKey: m.IdempotencyKey})
 		return tickMissed, err
@@ -88,7 +88,7 @@ func (s *Scheduler) checkQueue(ctx context.Context, d *Definition) error {
 }
 
 // checkScheduleRetention fails if a queue could forget a tick's idempotency key while a replica may
-// still enqueue the tick (SC2).
+// still enqueue the tick.
 func checkScheduleRetention(spec *Spec, q *storage.QueueSettings) error {
 	kept := catalog.KeyRetention(q)
 	needed := spec.CatchUp + KeyMargin
@@ -101,7 +101,7 @@ func checkScheduleRetention(spec *Spec, q *storage.QueueSettings) error {
 }
 
 // enqueue enqueues a message of d within the quota of payer, which may be nil. A stored schedule ends
-// with its queue (SC8), whereas the queue of a file's schedule is created again (RL1).
+// with its queue, whereas the queue of a file's schedule is created again.
 func (s *Scheduler) enqueue(ctx context.Context, payer *auth.Principal, d *Definition, m storage.NewMessage, opts broker.EnqueueOptions) (storage.EnqueueResult, error) {
 	if !d.readOnly {
 		id := scheduleQueueID(d.id)

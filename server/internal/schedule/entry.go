@@ -29,7 +29,7 @@ type entry struct {
 	// tick is the next tick to enqueue, or zero if pick must compute it.
 	tick    time.Time
 	running bool
-	// suspended keeps the runner from trying ticks that enqueueTick would refuse (SC11). It does not
+	// suspended keeps the runner from trying ticks that enqueueTick would refuse. It does not
 	// advance done, so the schedule catches up afterwards as it does after a failure.
 	suspended bool
 	// err is the failure of the latest attempt. The next attempt waits until the local time retry.
@@ -82,7 +82,7 @@ func (r *runner) poll(ctx context.Context, e *entry, clock reading) (due bool, w
 
 // pick sets e.tick to the next tick to enqueue, which may be in the future, or to the zero time if
 // there is none. It advances e.done to skip the ticks that are more than CatchUp late. If Missed is
-// "latest", it also skips all due ticks except the most recent (SC3).
+// "latest", it also skips all due ticks except the most recent.
 func (r *runner) pick(ctx context.Context, e *entry, now time.Time) {
 	d := &e.def
 	isDue := func(t time.Time) bool { return !t.IsZero() && !t.After(now) }

@@ -14,7 +14,7 @@ import (
 
 const suspensionAdvice = "restore the role in the auth file, store the schedule again as another principal, or delete it"
 
-// errSuspended makes the runner suspend a stored schedule (SC11).
+// errSuspended makes the runner suspend a stored schedule.
 var errSuspended = errors.New("the schedule's owner no longer has the producer role")
 
 // owner refers to the principal that stored a schedule. It holds no grants or limits, so that the

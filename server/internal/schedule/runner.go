@@ -10,7 +10,7 @@ import (
 
 const (
 	// These limit the enqueues in progress for stored schedules, which the broker combines into
-	// batches. The limit per queue keeps a queue whose enqueues hang from delaying the others (SC9).
+	// batches. The limit per queue keeps a queue whose enqueues hang from delaying the others.
 	maxRunning, maxRunningPerQueue = 256, 64
 	// tickTimeout limits a reading of the clock, and an attempt to enqueue a tick.
 	tickTimeout = time.Minute
@@ -20,7 +20,7 @@ const (
 )
 
 // runner decides when the ticks of all schedules are enqueued. Its loop waits only for the database
-// clock: every other query runs in another goroutine, so that it cannot delay a file's schedule (SC9).
+// clock: every other query runs in another goroutine, so that it cannot delay a file's schedule.
 type runner struct {
 	scheduler *Scheduler
 	wake      chan struct{}
@@ -70,7 +70,7 @@ func (r *runner) run(ctx context.Context) {
 }
 
 // step starts to enqueue the ticks that are due, and returns how long to wait before the next call.
-// Every attempt starts with a new reading of the clock (SC2).
+// Every attempt starts with a new reading of the clock.
 func (r *runner) step(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 	select {
 	case <-r.wake: // this step handles whatever was signaled
@@ -181,7 +181,7 @@ func (r *runner) begin(e *entry) attempt {
 
 // loadAndEnqueue continues the attempts of stored schedules, or fails them if clockErr is set. It
 // reads their definitions after the clock was read, so a change that was acknowledged before a tick
-// is visible here, however stale the entry is (SC7).
+// is visible here, however stale the entry is.
 func (r *runner) loadAndEnqueue(ctx context.Context, wg *sync.WaitGroup, attempts []attempt, clockErr error) {
 	defer r.endLoading()
 	ids := make([]string, len(attempts))

@@ -36,7 +36,7 @@ const (
 )
 
 // scheduleID returns the name of a stored schedule's record. It contains the queue's id, so a
-// re-created queue has no schedules (SC8).
+// re-created queue has no schedules.
 func scheduleID(queueID int64, name string) string { return fmt.Sprintf("%016x/%s", queueID, name) }
 
 func scheduleQueueID(id string) int64 {

@@ -53,7 +53,7 @@ func cronTicks(expression string, zone *time.Location) (ticks, error) {
 	return (&zonedCron{spec, zone, spec.Hour&allHours == allHours}).next, nil
 }
 
-// zonedCron evaluates a cron expression in a time zone (SC4). The readings field yields the local
+// zonedCron evaluates a cron expression in a time zone. The readings field yields the local
 // dates and times that match the expression, and zonedCron converts them to instants.
 type zonedCron struct {
 	readings cron.Schedule

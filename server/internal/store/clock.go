@@ -7,8 +7,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Clock estimates the database time for responses to requests that did not query the database
-// (D11). It extrapolates the latest reading for up to a second. No lease decision depends on it.
+// Clock estimates the database time for responses to requests that did not query the database.
+// It extrapolates the latest reading for up to a second. No lease decision depends on it.
 type Clock struct {
 	latest *Cache[struct{}, clockReading]
 	// fresh shares the queries of Anchor, and caches nothing. It is nil if Store.Now is not the clock

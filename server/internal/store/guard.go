@@ -28,12 +28,12 @@ type storeGuard struct {
 	measure intercept.Hook
 	gate    *gate.Gate
 
-	// While fault says that the schema is unsupported or incomplete, calls are rejected (D7). During
+	// While fault says that the schema is unsupported or incomplete, calls are rejected. During
 	// a restore, a write could otherwise succeed before the unique indexes exist, and conflict with
 	// the rows that are being loaded. While it says that commits are not confirmed, only claims and
 	// sweeps are (C20).
 	fault atomic.Pointer[storeFault]
-	// diskFailure is the last call that failed for lack of disk space (D22). A full disk does not
+	// diskFailure is the last call that failed for lack of disk space. A full disk does not
 	// fail the readiness check, because workers and operators must reach the server to free space.
 	diskFailure atomic.Pointer[diskFailure]
 }

@@ -44,8 +44,8 @@ func envelopeOf(d *amqp091.Delivery) map[string]string {
 }
 
 // setProperty sets the property that a header of envelopeOf stands for, and reports whether there is
-// one. The others remain headers: the destination chooses the route, every message is persistent
-// (OB10), and RabbitMQ refuses a user id other than the connection's.
+// one. The others remain headers: the destination chooses the route, every message is persistent,
+// and RabbitMQ refuses a user id other than the connection's.
 func setProperty(p *amqp091.Publishing, name, value string) (isProperty bool, _ error) {
 	switch name {
 	case "amqp-app-id":

@@ -22,7 +22,7 @@ import (
 )
 
 // costLimit ends an evaluation after about this many basic operations, so that a large message
-// cannot occupy a CPU for long (RL2).
+// cannot occupy a CPU for long.
 const costLimit = 1_000_000
 
 // These limit a payload after decompression. Each parsed value takes about 100 bytes of memory.

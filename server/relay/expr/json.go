@@ -14,7 +14,7 @@ import (
 )
 
 // The usual conversions between JSON and CEL represent every number as a float64, which rounds
-// integers above 2^53. The functions in this file keep all 64-bit integers exact (RL3).
+// integers above 2^53. The functions in this file keep all 64-bit integers exact.
 
 const notJSON = "the payload is not valid JSON or a form; use the variable raw instead of body"
 

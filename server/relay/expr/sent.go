@@ -15,7 +15,7 @@ import (
 
 // A CEL value cannot hold everything that JSON says, such as the digits of 10.00, the order of keys
 // or half of a surrogate pair. A value from the payload therefore carries its JSON text for as long
-// as an expression only moves it (RL3). CEL's functions accept only CEL's own types, so
+// as an expression only moves it. CEL's functions accept only CEL's own types, so
 // unwrapOperands makes an expression drop the text wherever it computes with a value.
 
 // sent is a JSON value from the payload. It is parsed on first use.

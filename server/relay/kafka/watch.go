@@ -17,7 +17,7 @@ import (
 )
 
 // watcher finds what the client library handles silently: lost connections, and offsets that Kafka
-// has deleted (M10).
+// has deleted.
 type watcher struct {
 	source *relay.Source
 	// doubts is the number of probes that must succeed before the source counts as connected. A

@@ -9,7 +9,7 @@ import (
 )
 
 // This file decides from the counters of NATS whether a stream has removed messages that a source
-// had not stored (M10). NATS keeps no other trace of that, not even a removed message's subject.
+// had not stored. NATS keeps no other trace of that, not even a removed message's subject.
 
 // reading is the state of a stream and of a consumer.
 type reading struct {

@@ -16,7 +16,7 @@ import (
 // streamInfoSubject is the prefix of a request that a source may lack the permission for.
 const streamInfoSubject = "$JS.API.STREAM.INFO."
 
-// watcher reports the messages that NATS removes before the source has stored them (M10).
+// watcher reports the messages that NATS removes before the source has stored them.
 type watcher struct {
 	js               jetstream.JetStream
 	source           *relay.Source

@@ -35,7 +35,7 @@ func parseURL(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// target is a URL whose path and query may depend on the message (OB8).
+// target is a URL whose path and query may depend on the message.
 type target struct {
 	template *expr.Template
 	// constant is set if the template has no expression.
@@ -103,7 +103,7 @@ func (t target) render(in *expr.Input) (*url.URL, error) {
 }
 
 // guard prevents server-side request forgery: it permits connections only to public addresses and
-// to the allowed networks (OB8).
+// to the allowed networks.
 type guard struct {
 	public  *ssrf.Guardian
 	allowed []netip.Prefix

@@ -23,7 +23,7 @@ import (
 	"github.com/queuebox/queuebox/server/relay/expr"
 )
 
-// content is what a preset reads to identify an event (IN10).
+// content is what a preset reads to identify an event.
 type content struct {
 	*expr.Input
 

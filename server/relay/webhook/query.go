@@ -12,7 +12,7 @@ import (
 )
 
 // keptQuery maps the parameters that keep-query lists to the headers that stand for them. A query
-// often carries a credential, so no other parameter becomes part of an event (IN6).
+// often carries a credential, so no other parameter becomes part of an event.
 type keptQuery map[string]string
 
 func parseKeptQuery(s *relay.Section, names []string) (keptQuery, error) {

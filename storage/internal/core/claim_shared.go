@@ -16,7 +16,7 @@ const (
 	// batch's statement to finish, so that a slow scan of one queue does not hold up later claims
 	// on other queues.
 	maxShareWait = 10 * time.Millisecond
-	// Shared statements pass no gate (A15), so at most maxRunningGroups run at once. If a group has
+	// Shared statements pass no gate, so at most maxRunningGroups run at once. If a group has
 	// waited maxSlotWait for one of them to end, its claims run alone.
 	maxRunningGroups, maxSlotWait = 2, 100 * time.Millisecond
 	// MaxGroupBytes limits the total encoded size of the messages that one shared claim statement

@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// ReadOnly returns the error for a database that rejects writes (D15). detail is logged but not
+// ReadOnly returns the error for a database that rejects writes. detail is logged but not
 // shown to clients.
 func ReadOnly(detail error) error {
 	return &storage.CauseError{
@@ -20,7 +20,7 @@ func ReadOnly(detail error) error {
 	}
 }
 
-// ConnectionLimit returns the error for a connection that was refused because of a limit (D15).
+// ConnectionLimit returns the error for a connection that was refused because of a limit.
 // detail is logged but not shown to clients.
 func ConnectionLimit(detail error) error {
 	return &storage.CauseError{
@@ -57,7 +57,7 @@ type Pool[C any] struct {
 
 // Acquirer gets connections from a pool. If the database refuses to open another connection, a
 // driver's pool returns an error. An Acquirer instead waits until one of the pool's open
-// connections becomes idle (D15).
+// connections becomes idle.
 type Acquirer[C any] struct {
 	pool    Pool[C]
 	log     *slog.Logger

@@ -17,7 +17,7 @@ type Key struct {
 }
 
 // CompareKeys defines the order in which transactions lock ordering and idempotency keys. Using one
-// order everywhere prevents deadlocks (D12).
+// order everywhere prevents deadlocks.
 func CompareKeys(a, b Key) int {
 	return cmp.Or(cmp.Compare(a.QueueID, b.QueueID), strings.Compare(a.Name, b.Name))
 }

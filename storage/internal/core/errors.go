@@ -23,7 +23,7 @@ const (
 	// reached a read-only server, or received a late cancel request that was meant for an earlier
 	// query. RunTx retries only if this was the transaction's first run.
 	Interrupted
-	// Conflict means that the transaction rolled back after a deadlock or similar race (D2).
+	// Conflict means that the transaction rolled back after a deadlock or similar race.
 	Conflict
 )
 
@@ -53,7 +53,7 @@ func IsClassified(err error) bool {
 	}, func(sentinel error) bool { return errors.Is(err, sentinel) })
 }
 
-// DiskFull wraps a database error in storage.ErrDiskFull and adds an explanation for clients (D22).
+// DiskFull wraps a database error in storage.ErrDiskFull and adds an explanation for clients.
 func DiskFull(err error) error {
 	return &storage.CauseError{
 		Cause: "the database's disk is full or its size limit is reached; add space or purge messages",

@@ -381,7 +381,7 @@ func (in *ingester) leave(rows []storage.Incoming, err error) {
 }
 
 // move ingests a batch. If that fails, it splits the batch, so that the failure stays with the
-// queue, key or row that caused it (D19).
+// queue, key or row that caused it.
 func (in *ingester) move(ctx context.Context, batch []storage.Incoming) {
 	held, batch := partition(batch, func(r storage.Incoming) bool { return in.stopped[keyOf(r)] || in.locked[keyOf(r)] })
 	if len(held) > 0 {

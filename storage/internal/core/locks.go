@@ -54,7 +54,7 @@ func recoverInto(err *error) {
 
 // WhenUnlocked waits until a message's row is unlocked and then calls try. The wait runs in its own
 // transaction because try may lock ordering or idempotency keys, and a transaction must not wait
-// for a row while it holds those locks (D12).
+// for a row while it holds those locks.
 //
 // Another transaction can lock the row before try does, so both steps repeat until try reports done
 // or a step fails. If ctx ends between attempts, WhenUnlocked returns nil.

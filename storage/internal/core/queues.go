@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// NewQueueID returns a random id from 1 to [storage.MaxQueueID] (I1). Ids are random because a
+// NewQueueID returns a random id from 1 to [storage.MaxQueueID]. Ids are random because a
 // restore or failover can reset a counter to an earlier value, causing ids to be reused.
 func NewQueueID() int64 {
 	return 1 + rand.Int64N(storage.MaxQueueID) //nolint:gosec // An id is not a secret.

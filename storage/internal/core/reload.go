@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// Reloader provides the settings, of type T, for each new connection (D25). It parses the URL every
+// Reloader provides the settings, of type T, for each new connection. It parses the URL every
 // time, because the files that a URL names, such as a client certificate, can change on their own.
 type Reloader[T any] struct {
 	url   func() string

@@ -54,8 +54,8 @@ type DeletedBatch struct {
 
 // Retention implements [storage.Maintenance.Retain] with functions that a backend supplies. It
 // deletes expired rows, which are rows past their retention period. It takes one batch from each
-// queue in turn, so that a large or failing queue does not hold up the others (D19). Queues without
-// expired rows need no statements of their own (D18).
+// queue in turn, so that a large or failing queue does not hold up the others. Queues without
+// expired rows need no statements of their own.
 type Retention struct {
 	Now func(context.Context) (time.Time, error)
 	// Search finds the queues that have expired rows of kind k. It returns the timestamp of each

@@ -21,7 +21,7 @@ type Step struct {
 	Batch func(context.Context) (more bool, err error)
 }
 
-// RunSteps runs one batch of each step in turn until every step has finished or failed (D19). To
+// RunSteps runs one batch of each step in turn until every step has finished or failed. To
 // limit database load, it pauses after each batch that reports more work, for as long as that batch
 // took.
 func RunSteps(ctx context.Context, steps ...Step) error {
@@ -42,8 +42,7 @@ func RunSteps(ctx context.Context, steps ...Step) error {
 }
 
 // IsolateQueues calls run for a batch of rows. If the database rejects the batch, it calls run
-// again for each queue's rows separately, so that an error in one queue does not stop the others
-// (D19).
+// again for each queue's rows separately, so that an error in one queue does not stop the others.
 func IsolateQueues[T any](step string, rows []T, queueID func(T) int64, run func([]T) error) error {
 	err := run(rows)
 	if err == nil || affectsAllQueues(err) {

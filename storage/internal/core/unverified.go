@@ -1,7 +1,7 @@
 package core
 
 // UnverifiedEngineError reports that the database is an unsupported distributed engine that
-// implements the protocol of a supported one. QueueBox refuses to run on it (D23). To reject writes
+// implements the protocol of a supported one. QueueBox refuses to run on it. To reject writes
 // from an expired claim, QueueBox relies on when the database reads its clock and how it locks
 // rows. Neither behavior has been tested on such an engine.
 type UnverifiedEngineError struct {

@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/schema"
 )
 
-// CheckCounters reports the id counters that could generate an id that is already in use (I5).
+// CheckCounters reports the id counters that could generate an id that is already in use.
 func (d *Database) CheckCounters(ctx context.Context) ([]storage.Finding, error) {
 	behind, err := d.Schema.Counters(ctx, d.Query)
 	return core.Map(behind, func(c schema.Counter) storage.Finding {

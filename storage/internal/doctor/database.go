@@ -51,7 +51,7 @@ func (d *Database) SQL(name, query string) Check {
 	}}
 }
 
-// CheckSchema reports a foreign schema, an unsupported schema version and missing objects (D7).
+// CheckSchema reports a foreign schema, an unsupported schema version and missing objects.
 func (d *Database) CheckSchema(ctx context.Context) (found []storage.Finding, err error) {
 	state, err := d.Schema.Inspect(ctx, d.Query)
 	versions := fmt.Sprintf("the schema has version %d, and this build requires %d", state.Version, d.Schema.Version)

@@ -1,4 +1,4 @@
-// Package doctor runs the checks that diagnose a database (D21). Each backend lists its checks in
+// Package doctor runs the checks that diagnose a database. Each backend lists its checks in
 // its doctor.go. This package holds the rules that do not depend on the database.
 package doctor
 

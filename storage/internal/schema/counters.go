@@ -12,7 +12,7 @@ import (
 )
 
 // Counter describes a sequence or other id generator that is behind: its next value is less than or
-// equal to an id that is already stored (I5). This happens when rows are copied to another database
+// equal to an id that is already stored. This happens when rows are copied to another database
 // without their counters.
 type Counter struct {
 	Name string

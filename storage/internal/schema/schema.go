@@ -1,4 +1,4 @@
-// Package schema compares a database with the objects that the migrations create (D7). The version
+// Package schema compares a database with the objects that the migrations create. The version
 // number does not prove that they exist: a restore may be unfinished, or a dump may have omitted
 // them. Objects are compared by name, not by definition.
 //

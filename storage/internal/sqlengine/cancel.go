@@ -91,7 +91,7 @@ func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (sto
 // withMessageLock runs fn in a transaction that has locked the message's ordering key, if any, and
 // then its row. If the message is finished or does not exist, fn receives locked == false. If
 // another transaction has locked the row, withMessageLock waits for the row without holding the
-// ordering key's lock (D12), and returns ErrLocked on timeout. ready is as for [Store.change].
+// ordering key's lock, and returns ErrLocked on timeout. ready is as for [Store.change].
 func (s *Store) withMessageLock(
 	ctx context.Context, op string, ref storage.Ref, fn func(c *session, keys lockedKeys, locked bool) (txAction, error),
 ) (ready []int64, err error) {

@@ -100,7 +100,7 @@ func (c *session) awaitSlots(ctx context.Context, messages ...requeued) error {
 }
 
 // conclude ends a transaction that has changed messages. It locks and advances their groups, and
-// then their batches (D12). It returns rollback if a batch refuses one of c.arrivals.
+// then their batches. It returns rollback if a batch refuses one of c.arrivals.
 func (c *session) conclude(ctx context.Context) (txAction, error) {
 	if _, err := c.advanceGroups(ctx, nil); err != nil {
 		return rollback, err

@@ -126,7 +126,7 @@ func (k *claimer) reserveClaimIDs() {
 }
 
 // recordCalls returns the steps that store the granted claims in each Claim request's claim_call
-// row, and delete the rows of requests that received no messages (C11).
+// row, and delete the rows of requests that received no messages.
 func (k *claimer) recordCalls() (steps []step) {
 	var got, none [][]any
 	for i, call := range k.p.Calls {

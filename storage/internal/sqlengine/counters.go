@@ -15,7 +15,7 @@ import (
 const counterInterval = 10 * time.Second
 
 // counterCheck tracks when the store must next check that the auto-increment counters are ahead of
-// the stored ids (I5).
+// the stored ids.
 type counterCheck struct {
 	// due requests a check before the next write.
 	due atomic.Bool
@@ -24,7 +24,7 @@ type counterCheck struct {
 	periodic core.Cooldown
 }
 
-// checkCounters advances any auto-increment counter that is behind the stored ids (I5). It checks
+// checkCounters advances any auto-increment counter that is behind the stored ids. It checks
 // once per counterInterval. It checks sooner if the database may have been replaced, that is, after
 // a failed schema check or a change in Options.Logins.
 func (s *Store) checkCounters(ctx context.Context) error {

@@ -99,7 +99,7 @@
 // # Locks
 //
 // Transactions lock ordering keys, idempotency keys, messages, groups and batches, in that order and
-// with a separate statement for each kind (D12). Messages are locked in order of id, and the others
+// with a separate statement for each kind. Messages are locked in order of id, and the others
 // in order of queue and name. A transaction that has locked a message never waits for a key, and
 // one that has locked a group or a batch only try-locks messages. [Store.Claim] locks only
 // messages. Bulk operations skip locked message rows. A claim's token and lease are checked by a

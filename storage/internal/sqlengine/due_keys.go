@@ -31,7 +31,7 @@ type keyDriver struct {
 
 	pace func()
 	// firstBatchWake receives the earliest wake time of a batch, which Woken reads along with the
-	// keys' so that an idle call needs one statement (D18).
+	// keys' so that an idle call needs one statement.
 	firstBatchWake *time.Time
 }
 

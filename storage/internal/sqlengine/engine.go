@@ -27,9 +27,9 @@ type Engine struct {
 	// Compile converts a statement with :name parameters to the driver's syntax. The returned bind
 	// function converts named arguments to the driver's argument list.
 	Compile func(text string) (compiled string, bind func([]Arg) []any, err error)
-	// Begin starts a READ COMMITTED transaction regardless of the role's default (D1).
+	// Begin starts a READ COMMITTED transaction regardless of the role's default.
 	Begin func(ctx context.Context, conn *sql.Conn) (Transaction, error)
-	// CheckWritable returns an error from core.ReadOnly if the database is read-only (D15). It MUST
+	// CheckWritable returns an error from core.ReadOnly if the database is read-only. It MUST
 	// NOT write.
 	CheckWritable func(ctx context.Context, q Querier) error
 	// CountByRow is set if writes return their row count as a result row, as on SQL Server.
@@ -119,7 +119,7 @@ type Values interface {
 type Errors interface {
 	// RolledBack reports whether err proves that the transaction did not commit (D8).
 	RolledBack(err error) bool
-	// Retryable reports a transient conflict, such as a deadlock (D2).
+	// Retryable reports a transient conflict, such as a deadlock.
 	Retryable(err error) bool
 	// Duplicate reports a unique index violation.
 	Duplicate(err error) bool
@@ -143,11 +143,10 @@ type Errors interface {
 // Options configures [New]. In Capabilities, set only Durability, Version and MaxPayload.
 type Options struct {
 	Capabilities storage.Capabilities
-	// Schema is the schema that this build requires (D7).
+	// Schema is the schema that this build requires.
 	Schema *schema.Schema
 	// Logins, if not nil, counts the connections that the pool has opened. After a failover or
 	// restore, a new connection may reach a different database. Whenever the count changes, the
-	// store therefore checks before its next write that the id counters are ahead of the stored ids
-	// (I5).
+	// store therefore checks before its next write that the id counters are ahead of the stored ids.
 	Logins *atomic.Int64
 }

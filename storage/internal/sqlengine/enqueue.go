@@ -138,8 +138,7 @@ func (b *batch) isSingleInsert() bool {
 // batch holds the messages that one transaction enqueues. They come from Enqueue, from a completion
 // that enqueues follow-up messages (S10), or from a client transaction by way of Ingest (E12). The
 // caller locks the ordering keys, calls plan to lock the idempotency keys, and then calls
-// insertNew. To keep the lock order, the caller may lock message rows only after plan returns
-// (D12).
+// insertNew. To keep the lock order, the caller may lock message rows only after plan returns.
 type batch struct {
 	c        *session
 	messages []storage.NewMessage

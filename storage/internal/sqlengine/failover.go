@@ -17,8 +17,8 @@ const (
 	switchoverPeriod = 15 * time.Second
 )
 
-// checkWritable returns an error that wraps storage.ErrReadOnly if the database rejects writes
-// (D15). If the database is read-only, checkWritable replaces all connections, because new ones may
+// checkWritable returns an error that wraps storage.ErrReadOnly if the database rejects writes.
+// If the database is read-only, checkWritable replaces all connections, because new ones may
 // reach a new primary. If the check times out, it replaces only the idle connections.
 func (s *Store) checkWritable(ctx context.Context) error {
 	err := s.read(ctx, "ready", func(c *session) error { return s.engine.CheckWritable(ctx, c.querier()) })

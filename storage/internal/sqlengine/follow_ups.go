@@ -23,7 +23,7 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 }
 
 // completeOnce completes a message and enqueues its follow-ups in one transaction. It locks all
-// ordering keys, then the idempotency keys, then the message (D12). If noWait is set and another
+// ordering keys, then the idempotency keys, then the message. If noWait is set and another
 // transaction has locked one of the idempotency keys, completeOnce fails instead of waiting.
 func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait bool) (out storage.SettleResult, err error) {
 	var b *batch

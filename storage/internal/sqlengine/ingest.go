@@ -56,7 +56,7 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 }
 
 // moveOnce runs one ingest transaction. It locks the ordering keys, then the incoming rows, then
-// their idempotency keys (D12). It returns the rows whose ordering key another transaction has
+// their idempotency keys. It returns the rows whose ordering key another transaction has
 // locked.
 func (s *Store) moveOnce(ctx context.Context, listed []storage.Incoming) (res storage.IngestResult, busy []storage.Incoming, err error) {
 	var b *batch

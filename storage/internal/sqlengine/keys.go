@@ -57,7 +57,7 @@ func (k lockedKeys) has(key sql.NullInt64) bool {
 	return !key.Valid || slices.Contains(k.ids, key.Int64)
 }
 
-// lockKeys locks the ordering keys of the unfinished messages in refs (D12). Call it before reading
+// lockKeys locks the ordering keys of the unfinished messages in refs. Call it before reading
 // a key's messages, because anything read before a lock wait may be stale afterwards.
 func (c *session) lockKeys(ctx context.Context, refs []storage.Ref, policy lockPolicy) (lockedKeys, error) {
 	return c.lockAll(ctx, refs, nil, policy)
@@ -244,7 +244,7 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage 
 }
 
 // waitRow locks a message, waiting up to the lock timeout. It returns false if the message is
-// finished or does not exist. The transaction must not have locked an ordering key (D12).
+// finished or does not exist. The transaction must not have locked an ordering key.
 func (c *session) waitRow(ctx context.Context, ref storage.Ref) (bool, error) {
 	return c.selectsMessage(ctx, qMessageLock, ref)
 }

@@ -148,7 +148,7 @@ func (s *Store) mayHaveCommitted(err error) bool {
 }
 
 // retry runs a transaction and retries it after a conflict or a broken connection, unless it may
-// have committed (D2, D8).
+// have committed (D8).
 func (s *Store) retry(ctx context.Context, op string, run func() (unknown bool, err error)) error {
 	unknown := false
 	err := core.RunTx(ctx, func(bool) (err error) {

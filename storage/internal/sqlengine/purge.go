@@ -74,7 +74,7 @@ func (c *session) purge(ctx context.Context, b *bulk, locked []lockedMessage) ([
 
 // purgeIdempotencyKeys deletes the messages' idempotency keys and returns the messages that can now
 // be deleted. It omits a message whose key another transaction has locked, because a transaction
-// that has locked messages must not wait for a key (D12).
+// that has locked messages must not wait for a key.
 func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int64, rows []lockedMessage) ([]lockedMessage, error) {
 	var list [][]any
 	for _, m := range rows {

@@ -106,7 +106,7 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now, err
 }
 
-// Ready implements storage.Lifecycle (D7).
+// Ready implements storage.Lifecycle.
 func (s *Store) Ready(ctx context.Context) error {
 	if err := s.checkWritable(ctx); err != nil {
 		return err

@@ -38,7 +38,7 @@ type sweepCandidate struct {
 // Sweep implements storage.Maintenance. It looks up, without locking, messages that can never be
 // claimed again. It then locks and rechecks them in batches, and moves those that still qualify to
 // the dead table. Messages with ordering keys go in separate batches, which lock the keys before
-// the messages (D12). Sweep skips rows and keys that another transaction has locked. Batches that
+// the messages. Sweep skips rows and keys that another transaction has locked. Batches that
 // committed before an error remain in effect.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	var (

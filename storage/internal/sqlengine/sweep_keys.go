@@ -20,7 +20,7 @@ const (
 // or if the key still refers to a dead letter that no longer blocks it. A group is outdated if it
 // should move a member, or has miscounted its admitted members.
 //
-// The scan reads a batch of keys without locking, and writes nothing if none needs a change (C11).
+// The scan reads a batch of keys without locking, and writes nothing if none needs a change.
 // Otherwise it locks and rechecks the affected keys, skipping any that another transaction has
 // locked. Transactions that committed before an error remain in effect.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {

@@ -22,7 +22,7 @@ const (
 	cursorAdvanceInterval = 5 * time.Second
 	// A full scan ignores the cursor. It finds rows with ids below the cursor: those inserted more
 	// than cursorAdvanceInterval after their id was allocated, and those that a restore or failover
-	// put there (I6).
+	// put there.
 	//
 	// The time between full scans is the last one's duration multiplied by fullScanPace, up to
 	// fullScanInterval. While full scans are fast, nearly every scan is a full scan.

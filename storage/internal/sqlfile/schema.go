@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// Schema is the name of the database schema that holds one QueueBox installation (D13). A name from
+// Schema is the name of the database schema that holds one QueueBox installation. A name from
 // [ParseSchema] is safe to use in SQL without quotes.
 type Schema string
 

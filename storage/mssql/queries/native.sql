@@ -35,7 +35,7 @@ VALUES (@queue_id, @name, 2 * CAST(SCOPE_IDENTITY() AS bigint), {{now}}, CAST(@c
 SELECT @@ROWCOUNT AS changed;
 
 -- name: claim_poll
--- Checks for claimable messages before a claim opens a transaction (C11). Returns:
+-- Checks for claimable messages before a claim opens a transaction. Returns:
 --   - the database time and the queue's settings
 --   - the earliest ready time of a delayed message
 --   - the priority and ready time of the first claimable message in a range of priorities,
@@ -71,7 +71,7 @@ WHERE q.queue_id = @queue_id;
 -- Leases the listed messages, each with its own token, lease length and worker id. The caller has
 -- locked them with claim_lock or claim_due. Apart from sweep_time, the only indexed column that
 -- changes is the stage of a delayed message. The clock is read once, so that a lease ends exactly
--- its length after the claim time (D11).
+-- its length after the claim time.
 DECLARE @claim_time datetime2(6) = {{now}};
 UPDATE m
 SET state = {{state.processing}}, stage = {{stage.ready}}, token = j.token,

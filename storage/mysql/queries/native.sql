@@ -21,7 +21,7 @@ INSERT INTO idempotency_key (queue_id, name, position, create_time, content_hash
 VALUES (:queue_id, :name, 2 * LAST_INSERT_ID(), {{now}}, :content_hash)
 
 -- name: claim_poll
--- Checks for claimable messages before a claim opens a transaction (C11). Returns:
+-- Checks for claimable messages before a claim opens a transaction. Returns:
 --   - the database time and the queue's settings
 --   - the earliest ready time of a delayed message
 --   - the priority and ready time of the first claimable message in a range of priorities,
@@ -53,7 +53,7 @@ WHERE q.queue_id = :queue_id
 -- Leases the listed messages, each with its own token, lease length and worker id. The caller has
 -- locked them with claim_lock, claim_due or claim_shared_lock. Apart from generated columns, the
 -- only indexed one that changes is the stage of a delayed message. The clock is read once, so that a
--- lease ends exactly its length after the claim time (D11). max_attempts is assigned first, to read
+-- lease ends exactly its length after the claim time. max_attempts is assigned first, to read
 -- the old attempt.
 UPDATE (SELECT {{now}} AS now) AS clock
 STRAIGHT_JOIN JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', token CHAR(32) PATH '$[1]', lease_us BIGINT PATH '$[2]',

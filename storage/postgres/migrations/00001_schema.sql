@@ -57,8 +57,8 @@ CREATE TABLE queuebox.ordering_key (
     queue_id         bigint NOT NULL,
     blocked_by       bigint,
     -- No live message of the key, or unclaimed member of the group, has a lower position. Index
-    -- scans start here to skip the entries of finished messages, which an old snapshot preserves
-    -- (C12). A key is never deleted on its evidence.
+    -- scans start here to skip the entries of finished messages, which an old snapshot preserves.
+    -- A key is never deleted on its evidence.
     first_position   bigint NOT NULL DEFAULT 0,
     -- When the key sweep must examine the key, or NULL if it need not.
     wake_time        timestamptz,
@@ -79,7 +79,7 @@ CREATE INDEX ordering_key_wake ON queuebox.ordering_key (wake_time) WHERE wake_t
 CREATE INDEX ordering_key_turn ON queuebox.ordering_key (queue_id, wake_time) WHERE wake_time IS NOT NULL;
 
 -- The number of admitted members of each group that has had any. The group's lock protects the row.
--- It can change in every transaction, and an old snapshot preserves all its versions (C12). Readers
+-- It can change in every transaction, and an old snapshot preserves all its versions. Readers
 -- therefore look for the highest revision, which skips most of them. See "next_revision".
 CREATE TABLE queuebox.group_count (
     key_id    bigint NOT NULL,

@@ -118,7 +118,7 @@ greatest(:wanted::bigint, 200)
 -- first and, if more are due, those with the highest priorities. It moves those that it does not
 -- lease to the ready set.
 --
--- The statement skips locked rows and writes nothing if no message is ready (C11). It applies the
+-- The statement skips locked rows and writes nothing if no message is ready. It applies the
 -- byte limits before leasing (C13), and materializes each LIMIT so that it never leases more than
 -- it returns (C19). If the queue has an in-flight or rate limit, it leases nothing and returns
 -- limited = true; the caller then runs claim_limited.
@@ -256,7 +256,7 @@ FROM gate LEFT JOIN leased l ON true
 
 -- name: claim_ready
 -- A faster form of "claim" that serves several queues at once. It skips locked rows
--- and writes nothing if no message is ready (C11).
+-- and writes nothing if no message is ready.
 --
 -- The statement leases nothing from a queue, and the caller must run "claim", if:
 --   - the queue is missing or paused, or has an in-flight or rate limit;
@@ -491,8 +491,8 @@ ORDER BY a.priority DESC
 
 -- name: quiet_queues
 -- Returns those of the queues :queue_ids that are paused or have no claimable message in the ready
--- set, each with the earliest ready time of its delayed messages (W4). It gives up on a ready set
--- of more than 32 messages (C12). Takes no locks.
+-- set, each with the earliest ready time of its delayed messages. It gives up on a ready set
+-- of more than 32 messages. Takes no locks.
 -- Indexes: queue_pkey, message_ready, message_delayed.
 SELECT q.queue_id, q.version,
     (SELECT d.ready_time FROM queuebox.message d

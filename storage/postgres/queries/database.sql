@@ -10,7 +10,7 @@ SELECT clock_timestamp()
 SELECT pg_notify('queuebox', :payload::text)
 
 -- name: writable
--- Tests whether a write could commit, without writing (D15). The first column is true if the
+-- Tests whether a write could commit, without writing. The first column is true if the
 -- session is read-only. The second is true if commits need a synchronous standby and none is
 -- connected. The third is true if a statement of this program is two seconds old and waits for a
 -- standby, perhaps only since a moment ago. Counting the rows of pg_stat_replication requires no

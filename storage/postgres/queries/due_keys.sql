@@ -2,7 +2,7 @@
 
 -- part: is_woken
 -- True if the wake time of key k has passed. The lower bound skips the index entries of earlier wake
--- times, which an old snapshot preserves (C12). It follows a clock that is set back.
+-- times, which an old snapshot preserves. It follows a clock that is set back.
 k.wake_time <= statement_timestamp()
       AND k.wake_time >= least(:from::timestamptz, statement_timestamp() - interval '1 minute')
 

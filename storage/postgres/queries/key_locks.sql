@@ -1,8 +1,8 @@
 -- Creates and locks ordering keys. A transaction locks the keys before it changes their messages.
 
 -- name: lock_keys
--- Locks the ordering keys of the live messages (:queue_ids, :positions) in the global lock order
--- (D12). :lock_timeout is the lock timeout in milliseconds, or empty to keep the session's timeout.
+-- Locks the ordering keys of the live messages (:queue_ids, :positions) in the global lock order.
+-- :lock_timeout is the lock timeout in milliseconds, or empty to keep the session's timeout.
 --
 -- Transaction-local settings pass the result to later statements without a round trip:
 -- queuebox.keys lists the key ids, queuebox.firsts lists their first_position, and queuebox.blocked
@@ -79,7 +79,7 @@ SELECT set_config('queuebox.keys', coalesce((SELECT string_agg(l.key_id::text, '
 -- name: try_lock_keys_by_id
 -- Locks the ordering keys with ids :key_ids, skipping locked ones, and stores the ids it locked in
 -- the transaction-local setting queuebox.keys (see lock_keys). It returns the ids that are groups
--- instead of locking them, because groups are locked last (D12).
+-- instead of locking them, because groups are locked last.
 -- Index: ordering_key_pkey.
 WITH found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name
@@ -118,7 +118,7 @@ ON CONFLICT (queue_id, name) DO NOTHING
 
 -- name: key_create_and_lock
 -- Creates any missing ordering keys among (:queue_ids, :names), then locks those that already
--- existed. The input must be distinct and in the global lock order (D12): by queue, then by name
+-- existed. The input must be distinct and in the global lock order: by queue, then by name
 -- bytes. :lock_timeout is the lock timeout in milliseconds, or empty to keep the session's timeout.
 --
 -- Sets queuebox.keys and queuebox.blocked as lock_keys does, with the key ids in input order. A key
@@ -170,7 +170,7 @@ SELECT set_config('queuebox.keys', coalesce(t.keys, ''), true), set_config('queu
 FROM taken t
 
 -- name: lock_completion
--- Locks the ordering keys of a completion with follow-ups, in the global lock order (D12): the key
+-- Locks the ordering keys of a completion with follow-ups, in the global lock order: the key
 -- of the message (:queue_id, :position), if any, and the keys of the follow-ups (:queue_ids,
 -- :names). key_create has created any missing keys. Sets queuebox.keys and queuebox.blocked as
 -- key_create_and_lock does, with the key of the completed message last.
@@ -211,7 +211,7 @@ SELECT set_config('queuebox.keys',
 
 -- name: block_key_deletion
 -- Stops SweepKeys from deleting ordering keys until the transaction ends. The transaction can then
--- create all missing keys before it locks any; interleaving the two could deadlock (D12).
+-- create all missing keys before it locks any; interleaving the two could deadlock.
 SELECT pg_advisory_xact_lock_shared(7420742074207424)
 
 -- name: wait_row

@@ -34,7 +34,7 @@ SELECT pg_advisory_xact_lock(7420742074207421)
 -- name: queue_create
 -- Creates the queue named :name. Returns no row if the name exists or there are already :max_queues
 -- queues (0 means no limit). The version starts at the id, so it does not match the version of an
--- earlier queue with the same name (I1).
+-- earlier queue with the same name.
 -- Index: queue_name_key.
 INSERT INTO queuebox.queue AS q (name, create_time, paused, default_lease_us, min_lease_us, max_lease_us, max_attempts,
     retry_min_us, retry_max_us, retry_multiplier, retry_jitter, max_in_flight, max_claims_per_second,

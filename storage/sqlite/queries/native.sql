@@ -14,7 +14,7 @@ id, queue_id, stage, neg_priority, ready_time, create_time, expire_time, key_id,
     max_attempts, limit_base, payload_bytes, wire_bytes, idempotency_key, payload, {{content_columns}}
 
 -- name: claim_poll
--- Checks for claimable messages before a claim takes the write lock (C11). Returns:
+-- Checks for claimable messages before a claim takes the write lock. Returns:
 --   - the database time and the queue's settings
 --   - the earliest ready time of a delayed message
 --   - the priority and ready time of the first claimable message in a range of priorities,
@@ -42,7 +42,7 @@ WHERE q.queue_id = :queue_id
 -- name: claim_lease
 -- Leases the listed messages, each with its own token, lease length and worker id. The caller has
 -- selected them with claim_lock or claim_due in the same transaction. An UPDATE reads the clock
--- once, so a lease ends exactly its length after the claim time (D11). The statement leaves stage
+-- once, so a lease ends exactly its length after the claim time. The statement leaves stage
 -- alone, because SQLite rewrites the index entries of every assigned column, even an unchanged one.
 UPDATE message AS m NOT INDEXED
 SET state = {{state.processing}}, token = {{as_token "j.token"}}, lease_end = {{now}} + j.lease_us,

@@ -258,7 +258,7 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 }
 
 // checkTask returns an error if the handler must not receive the task. There is no SQL statement
-// that releases a claim, so a row-lock worker retries such a message (K15).
+// that releases a claim, so a row-lock worker retries such a message.
 func (w *Worker) checkTask(task string) error {
 	if task == "" || slices.Contains(w.Tasks, task) || slices.Contains(w.Tasks, queuebox.AnyTask) {
 		return nil

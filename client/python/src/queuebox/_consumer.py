@@ -25,7 +25,7 @@ from ._tracing import end_span
 from ._transport import MAX_WAIT
 from ._values import ANY_TASK, TASK_ATTRIBUTE
 
-# A completion whose follow-ups have no room is repeated once a second, this many times (K11).
+# A completion whose follow-ups have no room is repeated once a second, this many times.
 _ROOM_RETRIES = 30
 _NO_ROOM_REASONS = {ErrorReason.QUEUE_FULL, ErrorReason.QUEUE_LIMIT}
 _PERMANENT_CODES = {

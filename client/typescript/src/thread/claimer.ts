@@ -68,7 +68,7 @@ export class Claimer {
     if (problem) this.outbox.warn("claim failed; retrying", problem.message);
   }
 
-  /** Sends one request. Its retries have the same claim id, so they recover a lost response (K6). */
+  /** Sends one request. Its retries have the same claim id, so they recover a lost response. */
   async #poll(): Promise<ClaimResponse> {
     const { connection, workerId, params } = this;
     const { signal } = this.#controller;

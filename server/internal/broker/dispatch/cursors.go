@@ -68,7 +68,7 @@ func keyOf(m *storage.Message) sortKey {
 
 // cursors holds a queue's scan cursors, one per priority. A cursor is the point in the index at
 // which the next claim query (a scan) starts. Starting there avoids rereading leased rows and
-// obsolete row versions (C12).
+// obsolete row versions.
 //
 // A message can become claimable after a cursor has passed it. If the dispatcher is told of the
 // message (see Dispatcher.Announce), it moves the cursor back. Otherwise a rescan or the ready
@@ -353,8 +353,8 @@ func (c *cursors) end(from []storage.ScanCursor, res storage.ClaimResult) (valid
 }
 
 // waitAtFirstDue moves the cursors back to the first due message, because this scan or another
-// replica's may move messages to the ready set from that point on. Every scan rereads what follows
-// (C12), so a row that stays locked is left to the long rescans and the ready probe.
+// replica's may move messages to the ready set from that point on. Every scan rereads what follows,
+// so a row that stays locked is left to the long rescans and the ready probe.
 func (c *cursors) waitAtFirstDue(res storage.ClaimResult) {
 	first := sortKey{res.FirstDue.UnixMicro(), res.FirstDuePosition}
 	if res.DueEnd && c.dueWait.expired(first, res.Now) {

@@ -485,7 +485,7 @@ func (d *Dispatcher) Announce(queueID int64, since time.Time) {
 const maxYield = 500 * time.Millisecond
 
 // Yield makes this replica's timer late for the queue's messages that become ready within the given
-// time (RL8). The replica with the shortest path to the database would otherwise claim them every
+// time. The replica with the shortest path to the database would otherwise claim them every
 // time. The lag is random, because several replicas may yield. New messages are not affected.
 func (d *Dispatcher) Yield(queueID int64, within time.Duration) {
 	if q := d.queue(queueID); q != nil {

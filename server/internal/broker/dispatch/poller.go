@@ -416,7 +416,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 		case a.Replayed, len(out.Messages) > 0:
 			if !a.Replayed {
 				delivered += len(out.Messages)
-				// Report the start of the new lease instead of res.Now (D11). Storage may read
+				// Report the start of the new lease instead of res.Now. Storage may read
 				// res.Now before it locks the rows, so res.Now can be earlier than the end of a
 				// message's previous lease. The two leases would then appear to overlap.
 				a.Now = lastLeaseEnd(out.Messages).Add(-w.lease)

@@ -14,13 +14,13 @@ import (
 
 const (
 	// These constants set the interval between ready probes, which search for messages that a scan
-	// cursor skipped. The minimum limits database load (W4), and the maximum limits how long a
+	// cursor skipped. The minimum limits database load, and the maximum limits how long a
 	// skipped message waits (W7). Within those bounds, the interval is at least scanPace
 	// times the last probe's duration, so that slow probes run less often. Probes are slow while a
 	// long-running transaction prevents the cleanup of old row versions.
 	minProbeInterval = 15 * time.Second
 	maxProbeInterval = 25 * time.Second
-	// scanPace keeps ready probes and long rescans to 5% of the elapsed time (C12).
+	// scanPace keeps ready probes and long rescans to 5% of the elapsed time.
 	scanPace retry.Pace = 20
 	// probeRetryDelay is the minimum delay after a probe that failed, found a message or saw a lease
 	// about to end.

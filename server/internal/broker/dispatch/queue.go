@@ -336,8 +336,8 @@ func (q *queue) renewed(position int64) {
 	q.cursors.unpin(position)
 }
 
-// leaseExpired makes the next scan include the message whose lease expired, and wakes the poller
-// (W3). Moving the scan cursor back to the message requires its ready time. If that is unknown,
+// leaseExpired makes the next scan include the message whose lease expired, and wakes the poller.
+// Moving the scan cursor back to the message requires its ready time. If that is unknown,
 // leaseExpired instead brings forward the periodic search for skipped messages (see maybeProbe).
 func (q *queue) leaseExpired(l lease.Lease) {
 	q.mu.Lock()

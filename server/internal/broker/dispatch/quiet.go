@@ -17,7 +17,7 @@ const (
 	minIdle = 4
 )
 
-// watchIdle polls all idle queues with one statement (W4), until ctx ends. It only postpones the
+// watchIdle polls all idle queues with one statement, until ctx ends. It only postpones the
 // queues' own polls, so they resume if the statement fails or is slow.
 func (d *Dispatcher) watchIdle(ctx context.Context) {
 	interval := d.cfg.PollInterval * 9 / 10

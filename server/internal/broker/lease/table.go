@@ -1,7 +1,7 @@
 // Package lease tracks the leases that this replica granted or renewed.
 //
 // The leases are kept in an in-memory [Table]. When a lease expires, the dispatcher wakes waiting
-// claim requests (W3). Streams use a [Watch] to learn that a claim was lost or cancelled (T6).
+// claim requests. Streams use a [Watch] to learn that a claim was lost or cancelled (T6).
 //
 // The table is only a hint; the database decides who holds a claim. A lease that was renewed or
 // settled through another replica leaves a stale entry, which causes a spurious wake-up.

@@ -56,7 +56,7 @@ func (r *Runner) jobs() []job {
 }
 
 // postponed returns how long a job need not poll, given the start of the last sweep that found no
-// work for it. That sweep counts as the job's poll, so one statement serves four jobs (D18). If the
+// work for it. That sweep counts as the job's poll, so one statement serves four jobs. If the
 // next sweep finds work, fails or is late, ingest and finish still poll on time (E12).
 func (r *Runner) postponed(swept *atomic.Pointer[time.Time]) time.Duration {
 	if at := swept.Load(); at != nil {

@@ -34,7 +34,7 @@ func (r *Runner) report(ctx context.Context, name string, err error) {
 	}
 }
 
-// reportStep records a failed step in the metrics and the log, with the name of its queue (D19).
+// reportStep records a failed step in the metrics and the log, with the name of its queue.
 func (r *Runner) reportStep(ctx context.Context, job string, e *storage.StepError) {
 	var queue, label string
 	if e.QueueID != 0 {

@@ -51,7 +51,7 @@ type report struct {
 
 // Exchange lets replicas see each other's workers. Each replica writes the contents of its Table to
 // a database row, called a report, which the other replicas read. A replica does so only while some
-// replica is requesting reports, so that waiting workers normally cause no writes (D18).
+// replica is requesting reports, so that waiting workers normally cause no writes.
 type Exchange struct {
 	*Table
 

@@ -1,6 +1,6 @@
 // Package counts counts the messages of queues for statistics, the max_messages limit, the
 // Prometheus gauges and the console. It counts only on demand and keeps the results in memory,
-// because an idle replica must not write to the database (D18).
+// because an idle replica must not write to the database.
 package counts
 
 import (

@@ -56,7 +56,7 @@ func (c *Cache) countAll(ctx context.Context, p Patterns) (_ offsets, rows int64
 	return all, rows, nil
 }
 
-// ReserveTotal is like Reserve, for a limit on the sum of the selected queues (A17). If it reserved
+// ReserveTotal is like Reserve, for a limit on the sum of the selected queues. If it reserved
 // the room, the caller must call ReleaseTotal.
 func (c *Cache) ReserveTotal(ctx context.Context, p Patterns, n, limit int64) (have int64, ok bool, err error) {
 	counted, err := c.totals.Get(ctx, p, false)

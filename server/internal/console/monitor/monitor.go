@@ -1,5 +1,5 @@
 // Package monitor caches what the pages of the console show about queues. All users share its
-// results, so more users do not cause more counting (M7). A result is usually a few seconds old, and
+// results, so more users do not cause more counting. A result is usually a few seconds old, and
 // older if it is expensive to compute. The Monitor calls the broker only as a result of a call.
 //
 // The Monitor fills its caches as a principal that may observe every queue. Each exported method

@@ -1,5 +1,5 @@
 // Package fault holds the problems that a replica knows about itself, and shares them with the other
-// replicas through one database record per process (M10).
+// replicas through one database record per process.
 package fault
 
 import (

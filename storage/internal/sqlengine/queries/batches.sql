@@ -17,7 +17,7 @@ FROM {{list "queue_id bigint, name name"}}
 {{listed_batches "wait"}}
 
 -- name: batch_lock
--- Locks and returns the listed records that exist. The list must be sorted (D12).
+-- Locks and returns the listed records that exist. The list must be sorted.
 {{listed_batches "lock"}}
 {{for_update "lock" "b"}}
 

@@ -56,8 +56,7 @@ ORDER BY m.neg_priority, m.ready_time, m.id {{limit ":limit"}}
 -- part: due_candidates index
 -- The start of a query that locks up to :limit messages whose delay has elapsed, and reports whether
 -- each is claimable. :now is the database time that claim_poll returned. A clock that advances
--- during the statement cannot bound an index range, so using it would scan all delayed messages
--- (C12).
+-- during the statement cannot bound an index range, so using it would scan all delayed messages.
 SELECT {{top ":limit"}} m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes,
     CASE WHEN {{claimable}} THEN 1 ELSE 0 END AS claimable,
     CASE WHEN m.state = {{state.processing}} THEN m.worker_id END AS previous_worker, {{keyed}} AS keyed
@@ -162,8 +161,8 @@ WHERE m.queue_id = :queue_id AND m.stage = {{stage.ready}} AND m.neg_priority = 
 
 -- name: quiet_queues
 -- Returns those of the listed queues that are paused or have no claimable message in the ready set,
--- each with the earliest ready time of its delayed messages (W4). It gives up on a ready set of more
--- than 32 messages (C12). The read is dirty, so that it sees locked rows.
+-- each with the earliest ready time of its delayed messages. It gives up on a ready set of more
+-- than 32 messages. The read is dirty, so that it sees locked rows.
 SELECT q.queue_id, q.version,
     (SELECT {{top 1}} d.ready_time FROM queuebox.message AS d {{seek "message_delayed" "dirty"}}
         WHERE d.queue_id = q.queue_id AND d.stage = {{stage.delayed}} ORDER BY d.queue_id, d.ready_time {{limit 1}}) AS next_ready

@@ -85,8 +85,8 @@ WHERE i.refused = 1
 GROUP BY i.queue ORDER BY i.queue {{limit ":limit"}}
 
 -- name: ingest_key_rows
--- Lists the waiting rows of the listed ordering keys up to id :last. The caller has locked the keys
--- (D12), so no replica is moving these rows. Skipping uncommitted rows cannot reorder messages: if
+-- Lists the waiting rows of the listed ordering keys up to id :last. The caller has locked the keys,
+-- so no replica is moving these rows. Skipping uncommitted rows cannot reorder messages: if
 -- row A was committed before row B was written and an earlier statement saw B, this one sees A.
 SELECT i.id, i.queue, i.ordering_key
 FROM {{rows_of_keys "skip"}}

@@ -32,7 +32,7 @@ WHERE m.id = :id AND m.queue_id = :queue_id
 
 -- name: key_position
 -- Returns the position of the message with the given idempotency key. It must wait for an ingest
--- that is committing, because incoming_by_queue may already have skipped that message's row (M1).
+-- that is committing, because incoming_by_queue may already have skipped that message's row.
 -- Index: primary key.
 SELECT i.position FROM queuebox.idempotency_key AS i {{hint "wait"}}
 WHERE i.queue_id = :queue_id AND i.name = :name

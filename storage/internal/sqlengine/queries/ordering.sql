@@ -25,7 +25,7 @@ FROM {{list "queue_id bigint, id bigint"}}
 
 -- name: key_lock
 -- Locks the listed ordering keys, waiting if necessary, and returns those that still exist. To
--- avoid deadlocks, the list must be sorted by queue, then by name (D12). The join preserves that
+-- avoid deadlocks, the list must be sorted by queue, then by name. The join preserves that
 -- order.
 {{lock_keys "lock"}}
 

@@ -53,7 +53,7 @@ SELECT COUNT(*) FROM queuebox.queue AS q {{hint "snapshot"}}
 
 -- name: queue_insert
 -- Creates a queue. Its version starts at its id, so it does not match the version of an earlier
--- queue with the same name (I1). The caller has run queue_create_lock and checked that the name is
+-- queue with the same name. The caller has run queue_create_lock and checked that the name is
 -- unused. The unique index queue_name enforces that too.
 INSERT INTO queuebox.queue (queue_id, version, name, create_time, paused, default_lease_us, min_lease_us, max_lease_us, max_attempts, retry_min_us,
     retry_max_us, retry_multiplier, retry_jitter, max_in_flight, max_claims_per_second, ordering_mode,

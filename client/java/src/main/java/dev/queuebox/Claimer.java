@@ -42,7 +42,7 @@ final class Claimer {
     long end = Threads.now() + waitMs;
     for (int empty = 0; ; empty++) {
       long start = Threads.now();
-      // Retries share the claim ID, so the server repeats a lost response (K6).
+      // Retries share the claim ID, so the server repeats a lost response.
       request.setMaxMessages(max).setLeaseMs(leaseMs).setClaimId(UUID.randomUUID().toString());
       ClaimResponse response;
       try {

@@ -239,7 +239,7 @@ final class Lease {
             });
   }
 
-  /** Repeats a completion whose follow-ups have no room (K11). The lease is renewed meanwhile. */
+  /** Repeats a completion whose follow-ups have no room. The lease is renewed meanwhile. */
   private CompletableFuture<Outcome> settleWhenRoom(Settlement settlement, int retries) {
     return settle(settlement)
         .exceptionallyCompose(
