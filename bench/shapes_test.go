@@ -295,7 +295,7 @@ func cycleBatch(ctx context.Context, c cycler, size int) error {
 func BenchmarkIdle(b *testing.B) {
 	db := open(b, e2e.EnginePostgres)
 	require.NoError(b, cycleBatch(b.Context(), overGRPC(b, db)(0), 1))
-	time.Sleep(31 * time.Second) // until the replica no longer lists the caller as a worker (M5)
+	time.Sleep(31 * time.Second) // until the replica no longer lists the caller as a worker
 	total, each := e2e.CountStatements(b, db).During(b, func() {
 		for b.Loop() {
 			time.Sleep(30 * time.Second)

@@ -1,6 +1,6 @@
 # Prometheus alerting rules. Adjust the thresholds to your workload; see docs/guides/monitor.md.
 # Each alert, and each cause of QueueBoxProblem, needs a case in alerts_test.yml and a section in
-# docs/guides/runbooks.md.
+# docs/guides/troubleshoot.md.
 groups:
   - name: queuebox
     rules:
@@ -10,7 +10,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Prometheus cannot scrape QueueBox.
-          runbook: docs/guides/runbooks.md#queueboxdown
+          runbook: docs/guides/troubleshoot.md#queueboxdown
 
       - alert: QueueBoxNotReady
         expr: queuebox_ready == 0
@@ -18,7 +18,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Replica {{ $labels.instance }} cannot serve requests.
-          runbook: docs/guides/runbooks.md#queueboxnotready
+          runbook: docs/guides/troubleshoot.md#queueboxnotready
 
       - alert: QueueBoxStorageFailures
         expr: sum by (job, instance) (rate(queuebox_storage_failures_total[5m])) > 0
@@ -26,7 +26,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Database calls from {{ $labels.instance }} keep failing.
-          runbook: docs/guides/runbooks.md#queueboxstoragefailures
+          runbook: docs/guides/troubleshoot.md#queueboxstoragefailures
 
       - alert: QueueBoxCountsStale
         expr: queuebox_queue_counts_age_seconds > 900
@@ -34,7 +34,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The queue gauges of {{ $labels.instance }} are over 15 minutes old.
-          runbook: docs/guides/runbooks.md#queueboxcountsstale
+          runbook: docs/guides/troubleshoot.md#queueboxcountsstale
 
       # queuebox_problem is the diagnosis that queuebox-server explain prints. It already ignores
       # short bursts. The rules of QueueBoxProblem differ only in how long a cause must last. The
@@ -44,7 +44,7 @@ groups:
         labels: {severity: warning, delay: 0m}
         annotations:
           summary: Queue {{ $labels.queue }} has the problem {{ $labels.cause }}.
-          runbook: docs/guides/runbooks.md#{{ $labels.cause }}
+          runbook: docs/guides/troubleshoot.md#{{ $labels.cause }}
 
       - alert: QueueBoxProblem
         expr: max by (job, queue, cause) (queuebox_problem{cause=~"high_failure_rate|dead_letters_growing|worker_crash_looping|destination_failing|source_disconnected|source_rejecting|stage_disabled"}) > 0
@@ -52,7 +52,7 @@ groups:
         labels: {severity: warning, delay: 1m}
         annotations:
           summary: Queue {{ $labels.queue }} has the problem {{ $labels.cause }}.
-          runbook: docs/guides/runbooks.md#{{ $labels.cause }}
+          runbook: docs/guides/troubleshoot.md#{{ $labels.cause }}
 
       - alert: QueueBoxProblem
         expr: max by (job, queue, cause) (queuebox_problem{cause=~"backlog_growing|schedule_suspended"}) > 0
@@ -60,7 +60,7 @@ groups:
         labels: {severity: warning, delay: 2m}
         annotations:
           summary: Queue {{ $labels.queue }} has the problem {{ $labels.cause }}.
-          runbook: docs/guides/runbooks.md#{{ $labels.cause }}
+          runbook: docs/guides/troubleshoot.md#{{ $labels.cause }}
 
       - alert: QueueBoxProblem
         expr: max by (job, queue, cause) (queuebox_problem{cause=~"key_blocked_by_dead|callback_held"}) > 0
@@ -68,7 +68,7 @@ groups:
         labels: {severity: warning, delay: 5m}
         annotations:
           summary: Queue {{ $labels.queue }} has the problem {{ $labels.cause }}.
-          runbook: docs/guides/runbooks.md#{{ $labels.cause }}
+          runbook: docs/guides/troubleshoot.md#{{ $labels.cause }}
 
       - alert: QueueBoxProblem
         expr: max by (job, queue, cause) (queuebox_problem{cause="retention_too_short"}) > 0
@@ -76,7 +76,7 @@ groups:
         labels: {severity: warning, delay: 15m}
         annotations:
           summary: Queue {{ $labels.queue }} has the problem {{ $labels.cause }}.
-          runbook: docs/guides/runbooks.md#{{ $labels.cause }}
+          runbook: docs/guides/troubleshoot.md#{{ $labels.cause }}
 
       - alert: QueueBoxDiagnosisIncomplete
         expr: max by (job, instance) (queuebox_problem{cause="diagnosis_incomplete"}) > 0
@@ -84,7 +84,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Replica {{ $labels.instance }} cannot diagnose the queues.
-          runbook: docs/guides/runbooks.md#queueboxdiagnosisincomplete
+          runbook: docs/guides/troubleshoot.md#queueboxdiagnosisincomplete
 
       - alert: QueueBoxBacklogOld
         expr: |
@@ -101,7 +101,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A message in queue {{ $labels.queue }} has been due for over 10 minutes.
-          runbook: docs/guides/runbooks.md#queueboxbacklogold
+          runbook: docs/guides/troubleshoot.md#queueboxbacklogold
 
       - alert: QueueBoxAttemptStuck
         expr: max by (job, queue) (queuebox_queue_oldest_claim_age_seconds) > 3600
@@ -109,7 +109,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A worker has held a message in queue {{ $labels.queue }} for over an hour.
-          runbook: docs/guides/runbooks.md#queueboxattemptstuck
+          runbook: docs/guides/troubleshoot.md#queueboxattemptstuck
 
       - alert: QueueBoxQueuePaused
         expr: |
@@ -120,7 +120,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Queue {{ $labels.queue }} or one of its groups has been paused with a backlog for an hour.
-          runbook: docs/guides/runbooks.md#queueboxqueuepaused
+          runbook: docs/guides/troubleshoot.md#queueboxqueuepaused
 
       - alert: QueueBoxDeadLetters
         expr: |
@@ -132,7 +132,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: Queue {{ $labels.queue }} has new dead letters ({{ $labels.reason }}).
-          runbook: docs/guides/runbooks.md#queueboxdeadletters
+          runbook: docs/guides/troubleshoot.md#queueboxdeadletters
 
       - alert: QueueBoxMessagesRefused
         expr: max by (job, queue) (queuebox_queue_refused_messages) > 0
@@ -140,7 +140,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Committed messages could not be added to queue {{ $labels.queue }}.
-          runbook: docs/guides/runbooks.md#queueboxmessagesrefused
+          runbook: docs/guides/troubleshoot.md#queueboxmessagesrefused
 
       - alert: QueueBoxCertificateExpiring
         expr: queuebox_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
@@ -148,7 +148,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The TLS certificate of {{ $labels.instance }} expires within 7 days.
-          runbook: docs/guides/runbooks.md#queueboxcertificateexpiring
+          runbook: docs/guides/troubleshoot.md#queueboxcertificateexpiring
 
       - alert: QueueBoxReloadFailed
         expr: max by (job) (queuebox_problem{cause="reload_failed"}) > 0
@@ -156,7 +156,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A replica cannot reload a file, and still uses the previous version.
-          runbook: docs/guides/runbooks.md#queueboxreloadfailed
+          runbook: docs/guides/troubleshoot.md#queueboxreloadfailed
 
       - alert: QueueBoxRequestsDenied
         expr: sum by (job, outcome) (rate(queuebox_audit_events_total{outcome=~"unauthenticated|denied|limited"}[5m])) > 0
@@ -164,4 +164,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: QueueBox keeps rejecting requests ({{ $labels.outcome }}).
-          runbook: docs/guides/runbooks.md#queueboxrequestsdenied
+          runbook: docs/guides/troubleshoot.md#queueboxrequestsdenied

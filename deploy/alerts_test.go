@@ -42,12 +42,12 @@ func TestAlerts_EveryAlertHasATestAndARunbook(t *testing.T) {
 				causes[cause] = true
 			}
 		}
-		require.Equal(t, "docs/guides/runbooks.md#"+anchor, rule.Annotations["runbook"])
+		require.Equal(t, "docs/guides/troubleshoot.md#"+anchor, rule.Annotations["runbook"])
 	}
 	require.Equal(t, alerts, names(`^ +- \{labels: '\{alertname="(\w+)"`, "deploy/alerts_test.yml"), "alerts that a test fires")
 	require.Equal(t, causes, names(`^ +- \{labels: '.*\bcause="(\w+)"`, "deploy/alerts_test.yml"), "causes that a test fires")
-	require.Equal(t, alerts, names(`^## (\w+)\n\n\w`, "docs/guides/runbooks.md"), "runbook sections of alerts")
-	require.Equal(t, causes, names(`^### (\w+)\n\n\w`, "docs/guides/runbooks.md"), "runbook sections of causes")
+	require.Equal(t, alerts, names(`^### ([A-Z]\w+)\n\n\w`, "docs/guides/troubleshoot.md"), "runbook sections of alerts")
+	require.Equal(t, causes, names(`^### ([a-z]\w+)\n\n\w`, "docs/guides/troubleshoot.md"), "runbook sections of causes")
 }
 
 func TestAlertRules(t *testing.T) {

@@ -146,11 +146,11 @@ tests:
           - exp_labels: {job: queuebox, queue: q, cause: high_failure_rate, severity: warning, delay: 1m}
             exp_annotations:
               summary: Queue q has the problem high_failure_rate.
-              runbook: docs/guides/runbooks.md#high_failure_rate
+              runbook: docs/guides/troubleshoot.md#high_failure_rate
           - exp_labels: {job: queuebox, queue: q, cause: destination_failing, severity: warning, delay: 1m}
             exp_annotations:
               summary: Queue q has the problem destination_failing.
-              runbook: docs/guides/runbooks.md#destination_failing
+              runbook: docs/guides/troubleshoot.md#destination_failing
 
   - name: a paused group is reported like a paused queue, and hides no ready message
     interval: 1m

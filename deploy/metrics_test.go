@@ -9,8 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The metrics page defines which metrics are stable. Other tests check that it lists exactly the
-// metrics that the server exports.
+// The metrics page is generated from the metrics' definitions, which say whether they are stable.
 func TestMetrics_AlertsAndDashboardUseOnlyStableMetrics(t *testing.T) {
 	stability := map[string]string{}
 	row := regexp.MustCompile("(?m)^\\| `(\\w+)` \\| ([^|]*) \\|")

@@ -102,7 +102,6 @@ func testRoleMatrix(t *testing.T, transport string) {
 	require.NotRegexp(t, `level=(INFO|WARN) msg="finished call".*(PermissionDenied|Unauthenticated)`, h.log.String(), "only the audit log is rate limited")
 }
 
-// Rules: A20
 func TestAccess_WhoAmIDescribesTheCaller(t *testing.T) {
 	t.Parallel()
 	h := serveRoles(t, func(c *Config) { c.PrincipalLimits = auth.Limits{Rate: 1000, Waiters: 7} })
@@ -119,7 +118,6 @@ func TestAccess_WhoAmIDescribesTheCaller(t *testing.T) {
 	}
 }
 
-// Rules: A9
 func TestAccess_AuthFileChangeIsAudited(t *testing.T) {
 	t.Parallel()
 	h := serveRoles(t)
@@ -132,7 +130,6 @@ func TestAccess_AuthFileChangeIsAudited(t *testing.T) {
 	}
 }
 
-// Rules: A10
 func TestAccess_RateLimitErrorHasRetryInfo(t *testing.T) {
 	h := serveRoles(t, func(c *Config) { c.PrincipalLimits.Rate = 1e-6 })
 	_, err := h.GetServerInfo(h.as("worker"), &queueboxv1.GetServerInfoRequest{})
@@ -322,7 +319,6 @@ func requestJSON(d protoreflect.MessageDescriptor, to target) string {
 	return "{" + strings.Join(fields, ",") + "}"
 }
 
-// Rules: M10
 func TestAccess_FailedReloadOfTheAuthFileIsExplained(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	_, err := authn.CreateToken(path, "eve", []auth.Grant{{Role: auth.Admin, Pattern: "*"}}, time.Time{})

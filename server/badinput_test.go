@@ -362,7 +362,7 @@ func TestBadInput_InvalidItemsFailIndividually(t *testing.T) {
 
 	empty, err := h.BatchSettle(h.ctx(), &queueboxv1.BatchSettleRequest{})
 	require.NoError(t, err)
-	require.NotNil(t, empty.GetServerTime(), "D11")
+	require.NotNil(t, empty.GetServerTime())
 }
 
 // dump returns the contents of all tables except the statistics and the history, which are written

@@ -111,7 +111,6 @@ func TestBatches_ImportLeavesBatchesBehind(t *testing.T) {
 	c.refuses("BATCH_NOT_FOUND", "observer", "GetBatch", `{"queue": "mine.new", "batch_key": "b"}`)
 }
 
-// Rules: M11
 func TestBatches_MemberWithAnEditedKeyIsANewMessage(t *testing.T) {
 	c := jsonClient{serveRoles(t)}
 	c.call("producer", "Enqueue", `{$q, "group_key": "g", "idempotency_key": "first"}`)

@@ -37,7 +37,7 @@ func TestClaim_EmptyReasons(t *testing.T) {
 			out, err := h.Claim(h.ctx(), r)
 			require.NoError(t, err)
 			require.Empty(t, out.GetMessages())
-			require.NotNil(t, out.GetServerTime(), "D11")
+			require.NotNil(t, out.GetServerTime())
 			return out.GetEmptyReason()
 		}
 		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN, reason(&queueboxv1.ClaimRequest{Queue: "q"}))
@@ -151,7 +151,6 @@ func TestClaim_MaxBytes(t *testing.T) {
 	require.Len(t, out.GetMessages(), 1, "one message is always allowed")
 }
 
-// Rules: D11
 func TestClaim_ResponsesIncludeServerTime(t *testing.T) {
 	h := serve(t)
 	enq, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})

@@ -70,7 +70,6 @@ func TestFollowUp_ToMissingQueue(t *testing.T) {
 	require.Empty(t, empty.GetMessages(), "nothing was enqueued")
 }
 
-// Rules: W3
 func TestFollowUps_DelayedFollowUpWakesWaiter(t *testing.T) {
 	h := serve(t)
 	for range 5 {

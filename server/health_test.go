@@ -1,20 +1,19 @@
 package server
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
@@ -23,14 +22,13 @@ import (
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/refpage"
 	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
 func containsLine(page, line string) bool { return slices.Contains(strings.Split(page, "\n"), line) }
 
 // An outage or an unsupported schema affects readiness but not liveness.
-//
-// Rules: D7
 func TestHealth_ReadinessFollowsTheDatabase(t *testing.T) {
 	h := serve(t)
 	client := healthpb.NewHealthClient(h.conn)
@@ -56,7 +54,6 @@ func TestHealth_ReadinessFollowsTheDatabase(t *testing.T) {
 	check(healthpb.HealthCheckResponse_SERVING, 200, "ok")
 }
 
-// Rules: D7
 func TestHealth_LogNamesEachCause(t *testing.T) {
 	h := serve(t)
 	for _, cause := range []error{syscall.ECONNREFUSED, &storage.CauseError{Cause: "read-only", Err: errors.New("secret")}} {
@@ -99,8 +96,8 @@ func TestHealth_ReflectionNamesTheServices(t *testing.T) {
 	require.NoError(t, stream.CloseSend())
 }
 
-// docs/reference/metrics.md must list exactly the metrics of a running server.
-func TestMetricsPage(t *testing.T) {
+// The metrics page lists what a running server exports. Package relay generates its own section.
+func TestReference_Metrics(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "x")
 	_, err := h.Complete(h.ctx(), completeItem(h.claim()).GetComplete())
@@ -118,21 +115,38 @@ func TestMetricsPage(t *testing.T) {
 		c.Security = authn.Config{CertFile: cert.CertFile, KeyFile: cert.KeyFile, AuthFile: authFile}
 	})
 	h.server.replica.Access.Refused(h.ctx(), nil, "Enqueue", "connections") // the metric has no series until a refusal
-	var scraped []string
-	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\S+) `).FindAllStringSubmatch(h.scrape()+secure.scrape(), -1) {
-		scraped = append(scraped, m[1])
+
+	rows := map[string][]string{}
+	for _, s := range []*Server{h.server, secure.server} {
+		families, err := s.cfg.Registry.(prometheus.Gatherer).Gather()
+		require.NoError(t, err)
+		for _, family := range families {
+			name := family.GetName()
+			help := family.GetHelp()
+			require.Greater(t, len(help), 20, "%s needs a description", name)
+			if name == "grpc_server_handled_total" { // a library defines its help
+				help = refpage.Stable + help
+			}
+			var labels []string
+			for _, label := range family.GetMetric()[0].GetLabel() {
+				labels = append(labels, label.GetName())
+			}
+			section := "the diagnostic metrics"
+			switch {
+			case strings.HasPrefix(name, "queuebox_queue_") || name == "queuebox_problem":
+				section = "the queue gauges"
+			case strings.HasPrefix(name, "grpc_"):
+				section = "the gRPC metrics"
+			case strings.HasPrefix(help, refpage.Stable):
+				section = "the stable metrics"
+			}
+			rows[section] = append(rows[section], refpage.MetricRow(name, strings.ToLower(family.GetType().String()), help, labels))
+		}
 	}
-	page, err := os.ReadFile("../docs/reference/metrics.md")
-	require.NoError(t, err)
-	page, _, _ = bytes.Cut(page, []byte("\n## Relay\n")) // package relay tests that section
-	var documented []string
-	for _, m := range regexp.MustCompile("(?m)^\\| `([a-z_]+)` \\|[^|]*\\|[^|]*\\|[^|]*\\| (.*) \\|$").FindAllStringSubmatch(string(page), -1) {
-		documented = append(documented, m[1])
-		require.Greater(t, len(m[2]), 20, "%s needs a description", m[1])
+	require.Len(t, rows, 4)
+	for section, metrics := range rows {
+		refpage.Check(t, "../docs/reference/metrics.md", section, refpage.MetricTable(metrics))
 	}
-	slices.Sort(scraped)
-	slices.Sort(documented)
-	require.Equal(t, slices.Compact(scraped), documented)
 }
 
 func TestHealth_QueueLabelsAreBounded(t *testing.T) {
@@ -184,7 +198,6 @@ func TestHealth_ConfigIsChecked(t *testing.T) {
 	}
 }
 
-// Rules: D22
 func TestHealth_FullDiskKeepsServerReady(t *testing.T) {
 	h := serve(t)
 	enqueue := func() error {

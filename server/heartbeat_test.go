@@ -28,7 +28,7 @@ func TestHeartbeat_RespondsOncePerRequest(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, out.GetSequence())
 	require.Empty(t, out.GetResults())
-	require.NotNil(t, out.GetServerTime(), "D11")
+	require.NotNil(t, out.GetServerTime())
 
 	lost := &queueboxv1.RenewItem{MessageId: m.GetMessage().GetMessageId(), ClaimToken: wireid.Token(storage.Token{1})}
 	malformed := &queueboxv1.RenewItem{MessageId: "?", ClaimToken: m.GetClaimToken()}

@@ -134,7 +134,6 @@ func (h *harness) serveConsole(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Rules: A13
 func TestHTTP_BadHTTPRequestsChangeNothing(t *testing.T) {
 	t.Parallel()
 	h := serve(t, func(c *Config) { c.MaxPayloadBytes = 1000 })
@@ -219,7 +218,6 @@ func TestHTTP_BadHTTPRequestsChangeNothing(t *testing.T) {
 	require.NotContains(t, h.log.String(), "level=ERROR")
 }
 
-// Rules: A13
 func TestHTTP_RawEnqueue(t *testing.T) {
 	h := serve(t)
 	const trace, payload = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "\x00\xff not JSON"
@@ -239,7 +237,6 @@ func TestHTTP_RawEnqueue(t *testing.T) {
 	}
 }
 
-// Rules: A13
 func TestHTTP_ConnectClient(t *testing.T) {
 	h := serve(t)
 	for i, options := range [][]connect.ClientOption{nil, {connect.WithProtoJSON()}} {
@@ -303,7 +300,6 @@ func TestHTTP_StatsReportTheDemandForWorkers(t *testing.T) {
 	require.Equal(t, "queue", h.send(http.MethodGet, "/v1/queues/%ff/stats", http.NoBody).Field)
 }
 
-// Rules: A13
 func TestHTTP_CallsAreObserved(t *testing.T) {
 	h := serve(t)
 	got := h.post(claimPath, `{"queue": "q", "workerId": "w"}`, "User-Agent", "script/1", "X-Request-Id", "mine")
@@ -321,7 +317,6 @@ func TestHTTP_CallsAreObserved(t *testing.T) {
 	require.Regexp(t, `^127.0.0.1:\d+ script/1$`, workers.GetWorkers()[0].GetAddress()+" "+workers.GetWorkers()[0].GetUserAgent())
 }
 
-// Rules: A13
 func TestHTTP_Authentication(t *testing.T) {
 	h := serveRoles(t, func(c *Config) { c.PrincipalLimits.Rate = 1e-6 })
 	for _, path := range []string{enqueuePath, rawPath} {
@@ -349,7 +344,6 @@ func TestHTTP_ConsoleSharesAuthenticationAndErrors(t *testing.T) {
 	require.Regexp(t, `action=PauseQueue outcome=ok principal=admin queue=mine.q peer=127\S+ request_id=`+got.header.Get("X-Request-Id"), h.log.String())
 }
 
-// Rules: A14
 func TestHTTP_HostAndOriginChecks(t *testing.T) {
 	h := serve(t, func(c *Config) { c.HTTPHosts = []string{"queue.example"} })
 	for _, path := range []string{enqueuePath, rawPath, "/"} {
@@ -374,7 +368,6 @@ func TestHTTP_HostAndOriginChecks(t *testing.T) {
 	}
 }
 
-// Rules: A13
 func TestHTTP_WithTLS(t *testing.T) {
 	ca := testcert.NewCA(t)
 	cert, authFile := ca.Issue(t, "127.0.0.1", "old.example"), filepath.Join(t.TempDir(), "auth.yaml")
@@ -408,7 +401,6 @@ func TestHTTP_WithTLS(t *testing.T) {
 	require.Equal(t, http.StatusOK, h.post(infoPath, `{}`, "Host", "new.example").status)
 }
 
-// Rules: A13
 func TestHTTP_DrainEndsAWaitingHTTPClaim(t *testing.T) {
 	h := serve(t, func(c *Config) { c.DrainTimeout = time.Minute })
 	claim := h.waitingClaim()
@@ -418,7 +410,6 @@ func TestHTTP_DrainEndsAWaitingHTTPClaim(t *testing.T) {
 	require.NotContains(t, h.log.String(), "drain timeout reached")
 }
 
-// Rules: A11
 func TestHTTP_ConnectionLimits(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxClientConnections = 1 })
 	claim := h.waitingClaim()

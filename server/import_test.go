@@ -28,7 +28,7 @@ func badImports() (cases []badInput) {
 			_, err := h.ImportMessages(h.ctx(), &queueboxv1.ImportMessagesRequest{Queue: "q", Messages: []*message{good, m}})
 			return err
 		}
-		cases = append(cases, badInput{"M11 ImportMessages, " + field, call, codes.InvalidArgument, invalid, "messages[1]." + field})
+		cases = append(cases, badInput{"ImportMessages, " + field, call, codes.InvalidArgument, invalid, "messages[1]." + field})
 		return &cases[len(cases)-1]
 	}
 	add("state", func(m *message) { m.State = 0 })
@@ -54,7 +54,6 @@ func badImports() (cases []badInput) {
 	return cases
 }
 
-// Rules: M11
 func TestImport_RunningMessageIsDeliveredAgainAfterAnImport(t *testing.T) {
 	h := serve(t)
 	_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "old", MaxAttempts: 1})
@@ -74,7 +73,6 @@ func TestImport_RunningMessageIsDeliveredAgainAfterAnImport(t *testing.T) {
 	require.Equal(t, "import/"+running[0].GetMessageId(), m.GetIdempotencyKey())
 }
 
-// Rules: M11
 func TestImport_ImportedVersionDoesNotRunAfterANewerOne(t *testing.T) {
 	h := serve(t)
 	version := func(queue string) {
@@ -107,7 +105,6 @@ func TestImport_ImportedVersionDoesNotRunAfterANewerOne(t *testing.T) {
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED, export("other")[0].GetState(), "it cannot be redriven")
 }
 
-// Rules: M11
 func TestImport_RedrivenMessageKeepsItsAttemptsAfterAnImport(t *testing.T) {
 	h := serve(t)
 	limit := DefaultConfig().QueueDefaults.MaxAttempts
@@ -120,7 +117,6 @@ func TestImport_RedrivenMessageKeepsItsAttemptsAfterAnImport(t *testing.T) {
 	require.Equal(t, 2*limit, h.claim().GetMessage().GetMaxAttempts())
 }
 
-// Rules: M11
 func TestImport_CreatesAQueueOnlyIfEnqueueWould(t *testing.T) {
 	h := serve(t, func(c *Config) { c.CreateQueues = false })
 	dead := exported("k", queueboxv1.MessageState_MESSAGE_STATE_DEAD)

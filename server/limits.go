@@ -39,7 +39,10 @@ func newLimiter(cfg *Config, refused func(p *auth.Principal, limit string)) (*co
 			cfg.MaxBufferBytes, cfg.MaxClientConnections)
 	}
 	closed := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "queuebox_connections_closed_total", Help: "Client connections that the server closed to stay within a limit.",
+		Name: "queuebox_connections_closed_total",
+		Help: "Connections closed to stay within a limit: `max_buffer_bytes`, `max_client_connections` or " +
+			"`unauthenticated`. `shutdown` counts stalled connections closed during a drain, and `credential_ended` " +
+			"those whose credential expired or was revoked.",
 	}, []string{"cause"})
 	for _, cause := range []connlimit.Cause{connlimit.CauseUnauthenticated, connlimit.CauseBufferBytes, connlimit.CauseConnections} {
 		closed.WithLabelValues(string(cause))
@@ -64,10 +67,12 @@ func newLimiter(cfg *Config, refused func(p *auth.Principal, limit string)) (*co
 	return l, []prometheus.Collector{
 		closed,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "queuebox_client_connections", Help: "Open client connections that have authenticated a call.",
+			Name: "queuebox_client_connections",
+			Help: "Open connections on which the server has accepted a call.",
 		}, func() float64 { n, _ := l.Usage(); return float64(n) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "queuebox_buffer_bytes", Help: "Estimated bytes of partly received requests and unsent responses.",
+			Name: "queuebox_buffer_bytes",
+			Help: "Estimated bytes of partly received requests and unsent responses on authenticated connections.",
 		}, func() float64 { _, n := l.Usage(); return float64(n) }),
 	}, nil
 }

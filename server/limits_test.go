@@ -40,7 +40,6 @@ func (h *harness) leaveUnread(ctx context.Context, n int64) {
 	}
 }
 
-// Rules: A11
 func TestLimits_BuffersAreReleased(t *testing.T) {
 	h := serve(t)
 	open := h.openHeartbeat()
@@ -53,7 +52,6 @@ func TestLimits_BuffersAreReleased(t *testing.T) {
 	h.awaitBuffered(func(bytes int64) bool { return bytes == 0 })
 }
 
-// Rules: A11
 func TestLimits_ConcurrentLargeRequestsAreAccepted(t *testing.T) {
 	need.Slow(t, "sends 128 MiB")
 	h := serve(t)
@@ -68,7 +66,6 @@ func TestLimits_ConcurrentLargeRequestsAreAccepted(t *testing.T) {
 	wg.Wait()
 }
 
-// Rules: A11
 func TestLimits_ClaimClosesStalledReader(t *testing.T) {
 	need.Slow(t, "waits for a stalled client")
 	h := serve(t)
@@ -78,7 +75,6 @@ func TestLimits_ClaimClosesStalledReader(t *testing.T) {
 	require.Contains(t, h.scrape(), `queuebox_connections_closed_total{cause="max_buffer_bytes"} 1`)
 }
 
-// Rules: A11
 func TestLimits_StalledClientsDoNotDelayShutdown(t *testing.T) {
 	need.Slow(t, "waits for a stalled client")
 	h := serve(t, func(c *Config) { c.DrainTimeout = time.Minute })
@@ -90,7 +86,6 @@ func TestLimits_StalledClientsDoNotDelayShutdown(t *testing.T) {
 	require.NotContains(t, h.log.String(), "drain timeout reached")
 }
 
-// Rules: A11
 func TestLimits_CompressionIsRefused(t *testing.T) {
 	h := serve(t)
 	_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"}, grpc.UseCompressor(gzip.Name))
@@ -101,7 +96,6 @@ func TestLimits_CompressionIsRefused(t *testing.T) {
 	requireReason(t, err, codes.Unimplemented, "UNIMPLEMENTED")
 }
 
-// Rules: A11
 func TestLimits_ConnectionLimit(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxClientConnections = 1 })
 	call := func() error {

@@ -61,7 +61,6 @@ func TestQueues_UpdateQueueChangesOnlyWhatIsSet(t *testing.T) {
 	requireReason(t, err, codes.InvalidArgument, "LEASE_OUT_OF_RANGE")
 }
 
-// Rules: I9
 func TestQueue_IsCopiedToAServerWithOtherDefaults(t *testing.T) {
 	from := serve(t)
 	_, err := from.CreateQueue(from.ctx(), &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{
@@ -81,7 +80,6 @@ func TestQueue_IsCopiedToAServerWithOtherDefaults(t *testing.T) {
 	require.Equal(t, want.String(), copied.GetQueue().String())
 }
 
-// Rules: I9
 func TestQueues_WritingBackAQueueChangesNothing(t *testing.T) {
 	eachTransport(t, func(t *testing.T, c jsonClient) {
 		c.call("worker", "DeclareQueue", `{$q, "max_attempts": 0, "min_backoff_ms": 172800000}`)

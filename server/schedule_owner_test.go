@@ -16,7 +16,6 @@ import (
 	"github.com/queuebox/queuebox/server/authn"
 )
 
-// Rules: SC11
 func TestSchedule_FollowsTheAuthFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	root, err := authn.CreateToken(path, "root", []auth.Grant{{Role: auth.Admin, Pattern: "*"}}, time.Time{})

@@ -130,7 +130,8 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		return nil, err
 	}
 	s = &Server{cfg: cfg, replica: r, limiter: limiter, notReady: errStarting, ready: prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "queuebox_ready", Help: "1 while the database is reachable, its schema is supported and the server is not draining.",
+		Name: "queuebox_ready",
+		Help: "[STABLE] 1 if the replica can serve requests. Otherwise 0, and `/readyz` gives the reason.",
 	})}
 	for _, c := range append(collectors, s.ready) {
 		if err := cfg.Registry.Register(c); err != nil {

@@ -209,7 +209,6 @@ func (s *site) requireRefused(p consolePage, status int, text string) {
 	require.Nil(s.t, p.session())
 }
 
-// Rules: A19
 func TestSession_WorksOnEveryReplicaUntilSignOut(t *testing.T) {
 	s := newSite(t)
 	s.requireRefused(s.a.browse("/", nil, nil), http.StatusUnauthorized, `href="https://q.example/sign-in/start/corp?next=%2f"`)
@@ -240,7 +239,6 @@ func TestSession_WorksOnEveryReplicaUntilSignOut(t *testing.T) {
 	require.NotContains(t, s.a.log.String()+s.b.log.String(), cookie.Value)
 }
 
-// Rules: A19
 func TestSession_AutomaticRefreshDoesNotKeepASessionAlive(t *testing.T) {
 	s := newSite(t)
 	watched, used := s.paste(s.token), s.singleSignOn(nil).session()
@@ -251,7 +249,6 @@ func TestSession_AutomaticRefreshDoesNotKeepASessionAlive(t *testing.T) {
 	}
 }
 
-// Rules: A19
 func TestSessions_FollowTheAuthFile(t *testing.T) {
 	s := newSite(t)
 	byToken, byJWT, bySSO := s.paste(s.token), s.paste(s.sign(jwtClaims{"aud": "api"})), s.singleSignOn(nil).session()
@@ -272,7 +269,6 @@ func TestSessions_FollowTheAuthFile(t *testing.T) {
 	shows(bySSO, "no longer trusted")
 }
 
-// Rules: A19
 func TestSession_SingleSignOn(t *testing.T) {
 	s := newSite(t)
 	t.Run("finishes on another replica and returns only to console pages", func(t *testing.T) {
@@ -356,7 +352,6 @@ func (j secureJar) Cookies(u *url.URL) []*http.Cookie {
 	return j.jar.Cookies(&url.URL{Scheme: "https", Host: "q.example", Path: u.Path})
 }
 
-// Rules: A19
 func TestSession_SignInsInSeveralTabsAllSucceed(t *testing.T) {
 	s := newSite(t)
 	size := s.tabs()
@@ -373,7 +368,6 @@ func TestSession_SignInsInSeveralTabsAllSucceed(t *testing.T) {
 	}
 }
 
-// Rules: A19
 func TestSession_AbandonedSignInsAreBounded(t *testing.T) {
 	s := newSite(t)
 	size := s.tabs()
@@ -393,7 +387,6 @@ func TestSession_AbandonedSignInsAreBounded(t *testing.T) {
 	}
 }
 
-// Rules: A19
 func TestSession_SingleSignOnTakesAMissingSubjectClaimFromUserInfo(t *testing.T) {
 	s := newSite(t)
 	s.editAuthFile("audiences: [api]", "audiences: [api]\n    subject-claim: email")
@@ -423,7 +416,6 @@ func TestSession_ConsoleExampleUsesHTTPSBehindAProxy(t *testing.T) {
 	require.Contains(t, proxied.browse("/", cookie, nil).text, "curl https://")
 }
 
-// Rules: A19
 func TestSession_ConsoleIDTokenIsNoBearerToken(t *testing.T) {
 	s := newSite(t)
 	status := func(audience ...string) int {

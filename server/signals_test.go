@@ -62,7 +62,7 @@ func (p *heartbeatClient) signal(lost bool, claims ...*queueboxv1.ClaimedMessage
 		require.Zero(p.t, out.GetSequence())
 		require.Empty(p.t, out.GetResults())
 		require.False(p.t, out.GetDraining())
-		require.NotNil(p.t, out.GetServerTime(), "D11")
+		require.NotNil(p.t, out.GetServerTime())
 		require.NotEmpty(p.t, out.GetRevocations())
 		for _, r := range out.GetRevocations() {
 			require.Equal(p.t, lost, r.GetClaimLost())

@@ -177,7 +177,6 @@ func (h neighbors) leaveUnreadAs(name string, n int64) {
 	}
 }
 
-// Rules: A15, A16
 func TestTransportShares_StalledUploadsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
@@ -194,7 +193,6 @@ func TestTransportShares_StalledUploadsLeaveRoomForOthers(t *testing.T) {
 	h.requireNamed("request_bytes")
 }
 
-// Rules: A15
 func TestTransportShares_LargeRequestsNeedGrantsAndRate(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t, func(c *Config) { c.PrincipalLimits.Rate = 1e-6 })
@@ -221,7 +219,6 @@ func TestTransportShares_LargeRequestsNeedGrantsAndRate(t *testing.T) {
 	require.Equal(t, codes.InvalidArgument, status.Code(err), "settlements have their own rate")
 }
 
-// Rules: A15
 func TestTransportShares_BusyConnectionsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	const limit, claim = 4, `{"queue": "hostile", "waitMs": 20000}`
@@ -244,7 +241,6 @@ func TestTransportShares_BusyConnectionsLeaveRoomForOthers(t *testing.T) {
 	require.Zero(t, h.refusals("other", "connections"))
 }
 
-// Rules: A15
 func TestTransportShares_UnreadDownloadsCloseOnlyTheirOwner(t *testing.T) {
 	t.Parallel()
 	const size = 8 << 20
@@ -268,7 +264,6 @@ func TestTransportShares_UnreadDownloadsCloseOnlyTheirOwner(t *testing.T) {
 	h.requireOtherServed()
 }
 
-// Rules: A15
 func TestTransportShares_SlowReaderDelaysOnlyItsOwnClaims(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
@@ -280,7 +275,6 @@ func TestTransportShares_SlowReaderDelaysOnlyItsOwnClaims(t *testing.T) {
 	h.requireNamed("buffer_bytes")
 }
 
-// Rules: A15
 func TestTransportShares_PayloadReadsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
@@ -306,7 +300,6 @@ func TestTransportShares_PayloadReadsLeaveRoomForOthers(t *testing.T) {
 	h.requireOtherServed()
 }
 
-// Rules: A15
 func TestTransportShares_LongListsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)

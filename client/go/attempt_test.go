@@ -175,7 +175,6 @@ func (e *faultyError) Inject(_ context.Context, m map[string]string) map[string]
 	return m
 }
 
-// Rules: K11
 func TestAttempt_FailingApplicationCodeRetriesTheMessage(t *testing.T) {
 	unprintable := &faultyError{method: "Error"}
 	unprintable.fail = func() { panic(unprintable) }
@@ -204,7 +203,6 @@ func TestAttempt_FailingApplicationCodeRetriesTheMessage(t *testing.T) {
 	}
 }
 
-// Rules: K11
 func TestAttempt_TypedNilErrorRetries(t *testing.T) {
 	// Unlike the standard log handlers, this function does not recover from a panic in Error.
 	options := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
@@ -225,7 +223,6 @@ func TestAttempt_TypedNilErrorRetries(t *testing.T) {
 	}, WithLogger(slog.New(slog.NewTextHandler(&logText{}, options))))
 }
 
-// Rules: K11
 func TestAttempt_TracerPanicChangesNoOutcome(t *testing.T) {
 	for _, method := range []string{"Start", "End", "Inject"} {
 		withFake(t, func(t *testing.T, f *fake, c *Client) {
@@ -238,7 +235,6 @@ func TestAttempt_TracerPanicChangesNoOutcome(t *testing.T) {
 	}
 }
 
-// Rules: K11
 func TestAttempt_NilResultIsNotStoredAndDecodeErrorIsNotLogged(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.putAgain("1") // the ID is also the payload
@@ -265,7 +261,6 @@ func TestHandle_HidesItsTokenAndKeepsItsOwnMessage(t *testing.T) {
 	})
 }
 
-// Rules: K11
 func TestAttempt_ReturnAfterRollbackRetries(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
@@ -305,7 +300,6 @@ func TestAttempt_LateRollbackDoesNotKeepTheLease(t *testing.T) {
 	}
 }
 
-// Rules: K11
 func TestAttempt_RefusedResultIsDroppedEvenAfterALostResponse(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, n int, _ string) (bool, error) {
@@ -330,7 +324,6 @@ func TestAttempt_RefusedResultIsDroppedEvenAfterALostResponse(t *testing.T) {
 	})
 }
 
-// Rules: K11
 func TestAttempt_TransientRefusalOfAFollowUpIsRetried(t *testing.T) {
 	for _, reason := range []Reason{ReasonQueueFull, "QUEUE_LIMIT"} {
 		withFake(t, func(t *testing.T, f *fake, c *Client) {
@@ -401,7 +394,6 @@ func TestAttempt_WorkerOutlivesAMissingProxyRoute(t *testing.T) {
 	})
 }
 
-// Rules: K11
 func TestAttempt_HandlerWithoutAResultStoresNone(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)

@@ -21,7 +21,6 @@ func claimIDs(calls []call) []string {
 	return ids
 }
 
-// Rules: K6
 func TestClaim_RetryReusesClaimID(t *testing.T) {
 	errTooMany := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
 	for name, lose := range map[string]func(f *fake, ctx context.Context) error{
@@ -73,7 +72,6 @@ func TestClaim_RetryReplaysLostResponse(t *testing.T) {
 	})
 }
 
-// Rules: K6
 func TestClaim_EachPollUsesNewClaimID(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		hs, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Wait: 50 * time.Second})

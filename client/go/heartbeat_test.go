@@ -94,7 +94,6 @@ func TestHeartbeat_CancelSignalReachesHandler(t *testing.T) {
 	})
 }
 
-// Rules: K9
 func TestHeartbeat_CloseStopsStreamingWorker(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)

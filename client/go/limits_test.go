@@ -22,7 +22,6 @@ func throttled() error {
 	return st.Err()
 }
 
-// Rules: A10
 func TestLimits_ThrottledEnqueueIsRetriedWithoutAKey(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onEnqueue = func(_ context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
@@ -41,7 +40,6 @@ func TestLimits_ThrottledEnqueueIsRetriedWithoutAKey(t *testing.T) {
 	}, WithRequestTimeout(31*time.Second))
 }
 
-// Rules: A10
 func TestLimits_ThrottledWorkerWaitsForTheRetryDelay(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(_ context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {

@@ -25,7 +25,6 @@ func requireError(t *testing.T, err, sentinel error) *Error {
 	return e
 }
 
-// Rules: K12
 func TestProduce_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
@@ -49,7 +48,6 @@ func TestProduce_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
 	})
 }
 
-// Rules: K12
 func TestProduce_UnansweredEnqueueMayHaveBeenApplied(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onEnqueue = func(ctx context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
@@ -69,7 +67,6 @@ func TestProduce_UnansweredEnqueueMayHaveBeenApplied(t *testing.T) {
 	}, WithRequestTimeout(time.Minute), WithoutGeneratedKeys())
 }
 
-// Rules: K13
 func TestProduce_InvalidArgumentsFailLocally(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		const latin1 = "caf\xe9"
@@ -108,7 +105,6 @@ func TestEnqueue_ResponseWithoutAnIDIsAnError(t *testing.T) {
 	})
 }
 
-// Rules: K12
 func TestProduce_EnqueueWithoutAKeyIsRetriedOnlyIfNothingChanged(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		failures := []error{

@@ -422,7 +422,6 @@ func TestRenewer_CancelRequestKeepsClaim(t *testing.T) {
 	})
 }
 
-// Rules: K9
 func TestRenewer_CloseEndsHandlesAndRenewals(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
@@ -441,7 +440,6 @@ func TestRenewer_CloseEndsHandlesAndRenewals(t *testing.T) {
 	})
 }
 
-// Rules: K9
 func TestRenewer_ExitsWhenIdle(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)

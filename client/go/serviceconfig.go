@@ -9,7 +9,7 @@ import (
 )
 
 // serviceConfig is the gRPC retry policy. A test checks it against the copy in
-// docs/guides/write-a-client.md.
+// docs/internals/write-a-client.md.
 //
 // Unary worker RPCs are idempotent (S5, C14), so gRPC retries them on UNAVAILABLE. For producer
 // RPCs, gRPC waits for a connection but does not retry, because retrying an enqueue without an

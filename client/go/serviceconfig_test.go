@@ -13,7 +13,7 @@ import (
 )
 
 func TestServiceConfig_MatchesDocumentation(t *testing.T) {
-	page, err := os.ReadFile("../../docs/guides/write-a-client.md")
+	page, err := os.ReadFile("../../docs/internals/write-a-client.md")
 	require.NoError(t, err)
 	_, rest, found := strings.Cut(string(page), "```json\n")
 	require.True(t, found)

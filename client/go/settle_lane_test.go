@@ -436,7 +436,6 @@ func TestSettleLane_ExpiredSettlementIsNotSent(t *testing.T) {
 	})
 }
 
-// Rules: K9
 func TestSettleLane_CloseFailsQueuedSettlements(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, _ int, _ string) (bool, error) {

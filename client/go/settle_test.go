@@ -65,7 +65,6 @@ func TestSettle_LateRenewalResponseIsIgnored(t *testing.T) {
 	})
 }
 
-// Rules: K5
 func TestSettle_SecondSettlementFailsLocally(t *testing.T) {
 	methods := map[string]func(context.Context, *Handle) error{
 		"complete": func(ctx context.Context, h *Handle) error { _, err := h.Complete(ctx); return err },
@@ -93,7 +92,6 @@ func TestSettle_SecondSettlementFailsLocally(t *testing.T) {
 	}
 }
 
-// Rules: K5
 func TestSettle_OnlyOneConcurrentSettlementIsSent(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)

@@ -13,7 +13,6 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Rules: K15
 func TestTask_AnUnknownTaskIsReleased(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
@@ -35,7 +34,6 @@ func TestTask_AnUnknownTaskIsReleased(t *testing.T) {
 	})
 }
 
-// Rules: K15
 func TestTask_EachMessageGoesToTheHandlerOfItsTask(t *testing.T) {
 	for _, test := range []struct {
 		tasks []string
@@ -113,7 +111,6 @@ func TestTasks_CannotDisagreeAboutTheirQueue(t *testing.T) {
 	})
 }
 
-// Rules: K11
 func TestTask_AnUnencodableResultIsDroppedAndItsFollowUpsAreKept(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
@@ -130,7 +127,6 @@ func TestTask_AnUnencodableResultIsDroppedAndItsFollowUpsAreKept(t *testing.T) {
 	})
 }
 
-// Rules: K11
 func TestTask_AnInvalidFollowUpIsDeadLettered(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
@@ -152,7 +148,6 @@ func TestTask_AnInvalidFollowUpIsDeadLettered(t *testing.T) {
 	})
 }
 
-// Rules: K16
 func TestTask_AWorkerIsStuckWhileAllItsHandlersIgnoreTheirCancellation(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		w := NewWorker(c, WorkerConfig{Concurrency: 2, HandlerTimeout: time.Second, StopTimeout: time.Minute})
@@ -180,7 +175,6 @@ func TestTask_AWorkerIsStuckWhileAllItsHandlersIgnoreTheirCancellation(t *testin
 	})
 }
 
-// Rules: K16
 func TestTask_APermanentErrorFailsTheWorker(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
@@ -195,7 +189,6 @@ func TestTask_APermanentErrorFailsTheWorker(t *testing.T) {
 	})
 }
 
-// Rules: K16
 func TestTask_ABusyWorkerIsHealthyAgainAfterReconnecting(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)
@@ -211,7 +204,6 @@ func TestTask_ABusyWorkerIsHealthyAgainAfterReconnecting(t *testing.T) {
 	})
 }
 
-// Rules: K11
 func TestTask_AResultWhoseEncodingPanicsIsDropped(t *testing.T) {
 	unprintable := &faultyError{method: "Error"}
 	unprintable.fail = func() { panic(unprintable) }

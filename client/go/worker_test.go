@@ -593,7 +593,6 @@ func TestWorker_PermanentErrorStopsEveryQueue(t *testing.T) {
 	})
 }
 
-// Rules: K13
 func TestWorker_RunRejectsInvalidConfiguration(t *testing.T) {
 	withFake(t, func(t *testing.T, _ *fake, c *Client) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

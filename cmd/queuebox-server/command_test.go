@@ -341,7 +341,7 @@ func TestLogLevel(t *testing.T) {
 	require.NotContains(t, text.String(), "quiet")
 	require.Contains(t, text.String(), "loud")
 	new(serveCmd).serverConfig(nil, logger).AuditLogger.Info("audit")
-	require.Contains(t, text.String(), "audit", "the audit log ignores the level (A9)")
+	require.Contains(t, text.String(), "audit", "the audit log ignores the level")
 }
 
 func TestCommand_BannerPrintsIPv4ForWildcard(t *testing.T) {

@@ -13,10 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/alecthomas/kong"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/need"
@@ -26,15 +24,6 @@ import (
 // output. An HTML comment that starts with "clitest" marks each block to be tested.
 type pageBlock struct {
 	mark, kind, text string
-}
-
-func cliPage(t *testing.T) (string, []pageBlock) {
-	t.Helper()
-	page, err := os.ReadFile("../../docs/reference/cli.md")
-	require.NoError(t, err)
-	blocks := markedBlocks(string(page))
-	require.Len(t, blocks, strings.Count(string(page), "```\n"), "every code block needs a clitest marker")
-	return string(page), blocks
 }
 
 func markedBlocks(page string) []pageBlock {
@@ -48,7 +37,10 @@ func markedBlocks(page string) []pageBlock {
 // The commands in docs/reference/cli.md, run in order in one shell, must print the output that the
 // page shows.
 func TestCLIReferenceCommands(t *testing.T) {
-	_, blocks := cliPage(t)
+	page, err := os.ReadFile("../../docs/reference/cli.md")
+	require.NoError(t, err)
+	blocks := markedBlocks(string(page))
+	require.Len(t, blocks, strings.Count(string(page), "```\n"), "every code block needs a clitest marker")
 	runBlocks(t, blocks)
 }
 
@@ -192,15 +184,4 @@ func normalize(text string) string {
 		text = regexp.MustCompile(r[0]).ReplaceAllString(text, r[1])
 	}
 	return text
-}
-
-func TestDocs_CLIReferenceCoversEveryCommand(t *testing.T) {
-	page, _ := cliPage(t)
-	p, err := kong.New(&ops.Commands{}, ops.Limits(), kong.Name("queuebox-server"))
-	require.NoError(t, err)
-	leaves := p.Model.Leaves(true)
-	require.NotEmpty(t, leaves)
-	for _, leaf := range leaves {
-		require.Contains(t, page, leaf.FullPath(), "docs/reference/cli.md")
-	}
 }

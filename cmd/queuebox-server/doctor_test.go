@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Rules: D21
 func TestDoctor_OmitsCredentials(t *testing.T) {
 	for _, address := range []string{"postgres://u:hunter2@127.0.0.1:1/q", "mysql://u:hunter2@127.0.0.1:1/q", "sqlserver://u:hunter2@127.0.0.1:1?database=q"} {
 		var out bytes.Buffer
@@ -21,7 +20,6 @@ func TestDoctor_OmitsCredentials(t *testing.T) {
 	}
 }
 
-// Rules: D21
 func TestDoctor_AcceptsUnsafeDurabilityOnRequest(t *testing.T) {
 	environ := []string{"QUEUEBOX_STORAGE=sqlite://" + filepath.Join(t.TempDir(), "q.db") + "?synchronous=OFF"}
 	var out bytes.Buffer
@@ -31,7 +29,6 @@ func TestDoctor_AcceptsUnsafeDurabilityOnRequest(t *testing.T) {
 	require.Regexp(t, `warning +durability`, out.String())
 }
 
-// Rules: D21
 func TestDoctor_SuggestsMigrateForANewDatabase(t *testing.T) {
 	var out bytes.Buffer
 	require.Equal(t, exitFailure, run([]string{"doctor", "--storage=sqlite://" + filepath.Join(t.TempDir(), "q.db")}, nil, &out, &out))

@@ -263,7 +263,6 @@ func TestProcess_ProfilesOnlyOnDebugListener(t *testing.T) {
 	require.Zero(t, p.wait(t), p.stderr)
 }
 
-// Rules: A14
 func TestProcess_EveryLoopbackListenerChecksTheHost(t *testing.T) {
 	dir, metrics, debug, inbox := t.TempDir(), e2e.FreeAddr(t), e2e.FreeAddr(t), e2e.FreeAddr(t)
 	config := filepath.Join(dir, "queuebox.yaml")

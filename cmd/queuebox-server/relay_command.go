@@ -30,9 +30,17 @@ type relayTestCmd struct {
 	Attribute   map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Attribute of the sample, with --queue. Repeatable."`
 }
 
+func (*relayTestCmd) Help() string {
+	return "Without --source or --queue, the command only validates the file and its secrets. It exits with 1 if the " +
+		"sample, or a router's copy of it, would be filtered, rejected or dead-lettered.\n\n" +
+		"The output omits the query string of URLs, and its message IDs, sequence numbers, times and default " +
+		"idempotency keys are placeholders. The command neither verifies nor adds signatures or credentials. It " +
+		"does not detect duplicates or apply size limits."
+}
+
 // Run validates the relay configuration. Given a sample message, it also prints how each source,
 // router and destination would handle it. It returns an error if the sample would be filtered,
-// rejected or dead-lettered (RL4).
+// rejected or dead-lettered.
 func (c *relayTestCmd) Run(e *ops.Env) error {
 	validateOnly := c.Source == "" && c.Queue == ""
 	switch {

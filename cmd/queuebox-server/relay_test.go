@@ -26,7 +26,6 @@ func runCommand(environ []string, args ...string) (code int, output string) {
 	return run(args, environ, &out, &out), out.String()
 }
 
-// Rules: RL4
 func TestRelay_Test(t *testing.T) {
 	dir := t.TempDir()
 	payload := writeConfig(t, filepath.Join(dir, "payload"), "\xff")
@@ -79,7 +78,6 @@ destinations: {out: {http: {url: "https://example.com", sign: [{file: missing}]}
 	require.FileExists(t, filepath.Join(dir, "q.db"))
 }
 
-// Rules: RL1, IN4
 func TestRelay_StartupErrors(t *testing.T) {
 	for _, tt := range []struct {
 		config, want string
@@ -99,7 +97,6 @@ func TestRelay_StartupErrors(t *testing.T) {
 	}
 }
 
-// Rules: RL1
 func TestRelay_HangupReloadsTheRelay(t *testing.T) {
 	dir := t.TempDir()
 	path := writeConfig(t, filepath.Join(dir, "relay.yaml"), `routers: {in: {routes: [{to: [old]}]}}`)
@@ -128,7 +125,6 @@ func TestRelay_HangupReloadsTheRelay(t *testing.T) {
 	require.Zero(t, p.wait(t))
 }
 
-// Rules: RL1
 func TestRelay_HangupDuringStartupDoesNotEndTheServer(t *testing.T) {
 	for config, logged := range map[string]string{"": "ignoring SIGHUP", "routers: {in: {routes: [{to: [out]}]}}": "reloaded the relay"} {
 		dir := t.TempDir()

@@ -33,7 +33,6 @@ func openURLFile(t *testing.T, args ...string) (*urlFile, *lockedBuffer) {
 	return newURLFile(loader, "storage", o.Storage, slog.New(slog.NewTextHandler(log, nil))), log
 }
 
-// Rules: D25
 func TestURLFile_StorageFileKeepsItsLastUsableContents(t *testing.T) {
 	f, log := openURLFile(t)
 	current := f.source()
@@ -53,13 +52,11 @@ func TestURLFile_StorageFileKeepsItsLastUsableContents(t *testing.T) {
 	require.Equal(t, "*** ***", f.secrets.Text("second-password third-password"))
 }
 
-// Rules: D25
 func TestURLFile_OverriddenStorageFileIsNotRead(t *testing.T) {
 	f, _ := openURLFile(t, "--storage="+secondURL)
 	require.Nil(t, f.source())
 }
 
-// Rules: D25
 func TestURLFile_UnusableStorageFileIsReportedWithoutAConnection(t *testing.T) {
 	f, _ := openURLFile(t)
 	synctest.Test(t, func(t *testing.T) {

@@ -28,10 +28,16 @@ func LatencyBuckets() []float64 { return []float64{.001, .005, .025, .1, 1, 5} }
 // failed calls. It registers these metrics with reg, together with the vacuum statistics of store.
 func New(store storage.Store, reg prometheus.Registerer) (intercept.Hook, error) {
 	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "queuebox_storage_seconds", Help: "Duration of storage calls, by method.", Buckets: LatencyBuckets(),
+		Name: "queuebox_storage_seconds",
+		Help: "[STABLE] Duration of calls to the storage backend, including failed calls. `method` is the storage " +
+			"operation.",
+		Buckets: LatencyBuckets(),
 	}, []string{"method"})
 	failures := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "queuebox_storage_failures_total", Help: "Failed storage calls, by method and result.",
+		Name: "queuebox_storage_failures_total",
+		Help: "[STABLE] Failed storage calls: `unavailable` (a temporary failure that changed nothing), `unknown` (the " +
+			"commit was not confirmed) or `error` (a bug or an unsupported schema). Expected errors, such as an " +
+			"unknown queue, are not counted.",
 	}, []string{"method", "result"})
 	if err := errors.Join(reg.Register(seconds), reg.Register(failures), reg.Register(newVacuum(store))); err != nil {
 		return nil, err

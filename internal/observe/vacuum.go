@@ -14,14 +14,20 @@ type vacuum struct {
 
 func newVacuum(store storage.Store) *vacuum {
 	v := &vacuum{
-		total:   prometheus.NewDesc("queuebox_vacuums_total", "Table vacuums run by this replica, by result.", []string{"result"}, nil),
-		seconds: prometheus.NewDesc("queuebox_vacuum_seconds_total", "Time this replica spent vacuuming.", nil, nil),
+		total: prometheus.NewDesc("queuebox_vacuums_total",
+			"`VACUUM` commands run by this replica: `done` (removed most obsolete row versions), `ineffective` (left "+
+				"most of them; look for an old snapshot), `timed_out` or `failed`. The log has the cause of the last two.", []string{"result"}, nil),
+		seconds: prometheus.NewDesc("queuebox_vacuum_seconds_total",
+			"Total time that this replica has spent running `VACUUM`.", nil, nil),
 		last: prometheus.NewDesc("queuebox_vacuum_last_timestamp_seconds",
-			"Unix time of the last completed vacuum, or 0 if there was none.", nil, nil),
-		allowed: prometheus.NewDesc("queuebox_vacuum_tables", "Tables that the database role is allowed to vacuum.", nil, nil),
-		dead:    prometheus.NewDesc("queuebox_vacuum_dead_rows", "Dead rows in vacuumable tables at the last check.", nil, nil),
+			"Unix time of this replica's last successful vacuum, or 0 if there has been none.", nil, nil),
+		allowed: prometheus.NewDesc("queuebox_vacuum_tables",
+			"Tables that the server's role may vacuum. At 0, only autovacuum runs.", nil, nil),
+		dead: prometheus.NewDesc("queuebox_vacuum_dead_rows",
+			"Obsolete row versions in the tables that the server may vacuum. Steady growth suggests an old snapshot.", nil, nil),
 		oldest: prometheus.NewDesc("queuebox_vacuum_oldest_snapshot_seconds",
-			"Age of the oldest transaction that prevents dead row removal, at the last check; 0 if none is visible.", nil, nil),
+			"Age of the transaction with the oldest snapshot. It is 0 if there is none or its age is unknown, as for a "+
+				"replication slot or a session that the role cannot see.", nil, nil),
 	}
 	v.store, _ = store.(storage.Vacuumer)
 	return v

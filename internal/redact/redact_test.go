@@ -81,8 +81,6 @@ func TestRedact_WriterMasksQuotedInputAndKeepsJSONValid(t *testing.T) {
 }
 
 // A caller could otherwise make a log collector discard the audit records of its own actions.
-//
-// Rules: A9
 func TestRedact_MaskingKeepsEscapeSequencesWhole(t *testing.T) {
 	var s redact.Secrets
 	var out strings.Builder

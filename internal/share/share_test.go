@@ -17,7 +17,6 @@ func takeAll(p *share.Pool, owner string) (n int) {
 	return n
 }
 
-// Rules: A15
 func TestShare_EachOwnerLeavesHalfOfTheRest(t *testing.T) {
 	p := share.NewPool(16)
 	var got []int
@@ -35,7 +34,6 @@ func TestShare_EveryoneTakesTheWholePool(t *testing.T) {
 	}
 }
 
-// Rules: A15
 func TestShare_TurnsLeaveOnlyAReserve(t *testing.T) {
 	turns := share.Turns{Total: 7, Each: 6, Everyone: 7}
 	p := share.NewTurns(turns)
@@ -54,7 +52,6 @@ func TestShare_TurnsLeaveOnlyAReserve(t *testing.T) {
 	}
 }
 
-// Rules: A15
 func TestShare_BusyOwnersEndUpWithEqualTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := share.NewTurns(share.Turns{Total: 7, Each: 6})
@@ -130,7 +127,6 @@ func TestShare_CancelledWaiterTakesNothingAndUnblocksTheNext(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestShare_SmallerRequestGoesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 { // ties are otherwise broken at random
@@ -148,7 +144,6 @@ func TestShare_SmallerRequestGoesFirst(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestShare_VictimBelongsToTheOwnerThatHoldsMost(t *testing.T) {
 	type h = share.Holding[string]
 	idle, busy := share.ConnectionRank(true, 0), share.ConnectionRank(false, 1e6)

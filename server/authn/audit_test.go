@@ -17,7 +17,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
-// Rules: A9
 func TestAudit_EachCredentialHasAnID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
@@ -31,7 +30,6 @@ func TestAudit_EachCredentialHasAnID(t *testing.T) {
 	})
 }
 
-// Rules: A9
 func TestAudit_ReloadAuditsWhatChanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // the date is 2000-01-01
 		f := newFiles(t)

@@ -139,7 +139,9 @@ func New(cfg Config, log *slog.Logger, registry prometheus.Registerer) (*Authent
 
 func (a *Authenticator) registerMetrics(registry prometheus.Registerer) error {
 	a.failures = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "queuebox_authentication_failures_total", Help: "Calls whose credential was not accepted.",
+		Name: "queuebox_authentication_failures_total",
+		Help: "Calls whose credential was `missing`, `invalid`, `expired` or `unmapped` (it matches no caller in the " +
+			"auth file), or whose OIDC issuer was `unavailable`. Failed TLS handshakes are not counted.",
 	}, []string{"cause"})
 	if a.Required() {
 		for _, cause := range []Cause{Missing, Invalid, Expired, Unmapped, Unavailable} {
@@ -147,7 +149,9 @@ func (a *Authenticator) registerMetrics(registry prometheus.Registerer) error {
 		}
 	}
 	reloaded := prometheus.NewGaugeVec(prometheus.GaugeOpts{
-		Name: "queuebox_credentials_reload_successful", Help: "0 while a file is unusable and the server uses its previous contents.",
+		Name: "queuebox_credentials_reload_successful",
+		Help: "0 while the `auth`, `certificate` or `client_ca` file is unusable and the server uses its previous " +
+			"contents.",
 	}, []string{"file"})
 	for _, f := range a.files {
 		f.usable = reloaded.WithLabelValues(f.label)
@@ -157,7 +161,8 @@ func (a *Authenticator) registerMetrics(registry prometheus.Registerer) error {
 		return err
 	}
 	return registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "queuebox_tls_certificate_expiry_timestamp_seconds", Help: "Unix time at which the server's certificate expires.",
+		Name: "queuebox_tls_certificate_expiry_timestamp_seconds",
+		Help: "[STABLE] Unix time at which the server's current certificate expires.",
 	}, func() float64 { return float64(a.certificate.Load().Leaf.NotAfter.Unix()) }))
 }
 

@@ -283,7 +283,6 @@ func TestAuthn_ClientCertificates(t *testing.T) {
 	})
 }
 
-// Rules: A4
 func TestAuthn_UnusableFilesKeepThePreviousState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)

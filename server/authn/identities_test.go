@@ -15,7 +15,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
-// Rules: SC11
 func TestIdentities_FollowTheAuthFile(t *testing.T) {
 	const file = `
 issuers:
@@ -76,7 +75,6 @@ principals:
 	}
 }
 
-// Rules: SC11
 func TestIdentities_LookupWithoutAnAuthFile(t *testing.T) {
 	a, err := authn.New(authn.Config{}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)

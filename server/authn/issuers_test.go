@@ -127,7 +127,6 @@ func TestIssuers_IdentitiesBelongToTheirIssuer(t *testing.T) {
 	})
 }
 
-// Rules: A4
 func TestIssuers_UnreachableIssuerDoesNotDelayAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, a, b := newFiles(t), newIssuer(t, "a"), newIssuer(t, "b")
@@ -219,7 +218,6 @@ func TestIssuers_JWTMustBeAnUnambiguousBearerToken(t *testing.T) {
 	})
 }
 
-// Rules: A4
 func TestIssuers_KeyReplacedUnderItsIDIsFetched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
@@ -313,7 +311,6 @@ func TestIssuers_NestedAndEmailClaims(t *testing.T) {
 	})
 }
 
-// Rules: A4
 func TestIssuers_DiscoveryTokenStaysWithItsHost(t *testing.T) {
 	for _, keysAt := range []string{"home", "foreign", "redirect"} {
 		t.Run(keysAt, func(t *testing.T) {
@@ -378,7 +375,6 @@ func TestIssuers_ClusterIssuerIsFoundFromThePodsCredentials(t *testing.T) {
 	f.run().rejects(authn.Unavailable, i.sign(nil))
 }
 
-// Rules: A4
 func TestIssuers_InvalidIssuers(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	f := newFiles(t)
@@ -410,7 +406,6 @@ func TestIssuers_InvalidIssuers(t *testing.T) {
 	}
 }
 
-// Rules: A19
 func TestIssuers_ReferenceExpiresWithItsToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, i := newFiles(t), newIssuer(t, "a")
@@ -437,7 +432,6 @@ func TestIssuers_ReferenceExpiresWithItsToken(t *testing.T) {
 	})
 }
 
-// Rules: A4
 func TestIssuers_ReloadSucceedsOnceAnIssuersFileAppears(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, i := newFiles(t), newIssuer(t, "a")

@@ -114,7 +114,6 @@ func TestOIDC_JWTSubjectsAndGroups(t *testing.T) {
 	})
 }
 
-// Rules: A4
 func TestOIDC_IssuerOutageAndKeyRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)

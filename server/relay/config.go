@@ -210,8 +210,11 @@ func (f field) failed(err error) error { return fmt.Errorf("%s: %w", f.path, err
 // transformSpec holds the options that configure how a source, route or destination rewrites a
 // payload.
 type transformSpec struct {
+	// An [expression](#expressions) whose result replaces the payload.
 	Transform string `yaml:"transform"`
-	OnError   string `yaml:"on-error"`
+	// `reject`, or `original` to forward the original payload if `transform` fails.
+	// Default: `reject`.
+	OnError string `yaml:"on-error"`
 }
 
 type transform struct {
@@ -231,7 +234,7 @@ func (s *Section) transform(env expr.Env, prefix string, spec transformSpec) (t 
 }
 
 // apply returns the payload, content type and attributes to forward. Without a transform, and for a
-// tombstone, they are unchanged (RL2). It calls countFailure if the transform fails, even if the
+// tombstone, they are unchanged. It calls countFailure if the transform fails, even if the
 // original payload is forwarded.
 func (t *transform) apply(in *expr.Input, countFailure func()) (_ []byte, contentType string, attributes map[string]string, _ error) {
 	if t.Expr == nil || in.Tombstone() {

@@ -59,7 +59,6 @@ func invalidConfigs() map[string]string {
 	}
 }
 
-// Rules: RL1
 func TestConfig_ErrorsNameTheirPath(t *testing.T) {
 	for config, want := range invalidConfigs() {
 		_, err := new(memPeer).parse(config)
@@ -87,13 +86,11 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// Rules: RL6
 func TestConfig_FormattingHidesASecret(t *testing.T) {
 	s := Secret{func() string { return testSecret }}
 	require.NotContains(t, fmt.Sprintf("%v %+v %#v", s, s, s), testSecret)
 }
 
-// Rules: RL1
 func TestConfig_Reload(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, transform: b"old"}}`, func(t *testing.T, r *testReplica) {
 		err := r.Reload(t.Context(), r.mustParse(`destinations: {new: {mem: {}, queue-settings: {lease: 1ms}}}`))

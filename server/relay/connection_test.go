@@ -31,7 +31,6 @@ func (r *testReplica) findingOf(queue string, cause api.QueueCause) diagnosis.Qu
 	return diagnosis.QueueFinding{}
 }
 
-// Rules: M10
 func TestConnection_DisconnectedSource(t *testing.T) {
 	const up, refused, flapping = 0, 1, 2
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
@@ -76,7 +75,6 @@ func TestConnection_DisconnectedSource(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestConnection_SkippedDataIsReportedForAnHour(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		r.Relay.config.Load().sources[0].Skipped(t.Context(), "3 events expired")
@@ -88,7 +86,6 @@ func TestConnection_SkippedDataIsReportedForAnHour(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestConnection_DisabledStage(t *testing.T) {
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		_, err := r.admin.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "in", Settings: api.Settings{CompletedRetention: new(time.Hour)}})
@@ -101,7 +98,6 @@ func TestConnection_DisabledStage(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestConnection_TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
 	need.Slow(t, "simulates at least an hour")
 	const config = `schedules:
@@ -131,8 +127,6 @@ func TestConnection_TickOfALongOutageIsReportedAfterTheRetention(t *testing.T) {
 }
 
 // The last tick that such a schedule drops is still within catch-up, so an earlier one is reported.
-//
-// Rules: M10
 func TestConnection_OutageOfAFrequentSkippingScheduleIsReported(t *testing.T) {
 	need.Slow(t, "simulates at least an hour")
 	const config = `schedules: {s: {every: 5m, overlap: skip}}`
@@ -159,7 +153,6 @@ func TestConnection_OutageOfAFrequentSkippingScheduleIsReported(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestConnection_FailedRecordOfATickCausesNoFalseMiss(t *testing.T) {
 	const config = `schedules: {s: {every: 40m, catch-up: 1m}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
@@ -183,7 +176,6 @@ func TestConnection_FailedRecordOfATickCausesNoFalseMiss(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestConnection_UnrecordedTickWhoseMessageRemainsIsNotReported(t *testing.T) {
 	const config = `schedules: {s: {every: 5m, overlap: skip}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
@@ -205,7 +197,6 @@ func TestConnection_UnrecordedTickWhoseMessageRemainsIsNotReported(t *testing.T)
 	})
 }
 
-// Rules: M10
 func TestConnection_TickWhileNoReplicaRan(t *testing.T) {
 	const config = `schedules: {s: {every: 10m, catch-up: 1m}}`
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {

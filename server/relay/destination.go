@@ -23,9 +23,9 @@ const (
 	// destinationAttempts is the default attempt limit of a destination's queue. With the default
 	// retry policy, it gives nearly three days of retries.
 	destinationAttempts = 80
-	// The delay that a destination requests with Retry-After is clamped to these bounds (OB5).
+	// The delay that a destination requests with Retry-After is clamped to these bounds.
 	minRetryAfter, maxRetryAfter = time.Second, time.Hour
-	// throttledPerAttempt is how long a message may be throttled for each attempt that it uses (OB5).
+	// throttledPerAttempt is how long a message may be throttled for each attempt that it uses.
 	throttledPerAttempt = time.Hour
 	// unroutableGrace is how long a peer must repeat an uncertain report of an unroutable address.
 	unroutableGrace = 5 * time.Second
@@ -34,16 +34,27 @@ const (
 )
 
 type destinationSpec struct {
-	Queue          queueSpec            `yaml:",inline"`
-	Transform      transformSpec        `yaml:",inline"`
-	Concurrency    int                  `yaml:"concurrency"`
-	Timeout        time.Duration        `yaml:"timeout"`
-	GracePeriod    time.Duration        `yaml:"grace-period"`
-	Headers        map[string]string    `yaml:"headers"`
-	SendAttributes []string             `yaml:"send-attributes"`
-	Format         string               `yaml:"format"`
-	Unroutable     string               `yaml:"unroutable"`
-	Protocol       map[string]yaml.Node `yaml:",inline"`
+	Queue     queueSpec     `yaml:",inline"`
+	Transform transformSpec `yaml:",inline"`
+	// Deliveries in progress per replica, up to 1,000.
+	Concurrency int `yaml:"concurrency" default:"16"`
+	// The time limit for one delivery.
+	Timeout time.Duration `yaml:"timeout" default:"30s"`
+	// How long a message that the destination [cannot handle](#rolling-out-a-change) waits before it
+	// becomes a dead letter.
+	GracePeriod time.Duration `yaml:"grace-period" default:"5m"`
+	// Headers to add to every message. Use the protocol's options for credentials.
+	Headers map[string]string `yaml:"headers"`
+	// Attributes to send as headers, such as `[tenant]`.
+	SendAttributes []string `yaml:"send-attributes"`
+	// `raw` or `cloudevents`. `cloudevents` makes a message a binary-mode [CloudEvent](#cloudevents),
+	// unless it is a CloudEvent already.
+	Format string `yaml:"format" default:"raw"`
+	// `retry`, `drop` or `dead-letter`: what happens to an [unroutable
+	// message](../guides/outbox.md#unroutable-messages).
+	// Default: `dead-letter`, or `retry` for a fixed address.
+	Unroutable string               `yaml:"unroutable"`
+	Protocol   map[string]yaml.Node `yaml:",inline"`
 }
 
 // destination sends each message of a queue to an external system, called the peer. Most of its
@@ -72,7 +83,7 @@ type destination struct {
 }
 
 func parseDestination(c *Config, s *Section) (*destination, error) {
-	spec := destinationSpec{Queue: queueSpec{Queue: s.Name}, Concurrency: 16, Timeout: 30 * time.Second, GracePeriod: defaultGracePeriod}
+	spec := destinationSpec{Queue: queueSpec{Queue: s.Name}}
 	if err := s.Decode(&spec); err != nil {
 		return nil, err
 	}

@@ -123,7 +123,7 @@ func TestDestination_CancellationInterruptsTheSend(t *testing.T) {
 	})
 }
 
-// Rules: RL5, K7
+// Rules: K7
 func TestDestination_StopFinishesOrReleasesTheClaims(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, d *Delivery) error {
@@ -147,7 +147,6 @@ func TestDestination_StopFinishesOrReleasesTheClaims(t *testing.T) {
 	})
 }
 
-// Rules: RL5
 func TestDestination_StopReturnsWithoutADatabase(t *testing.T) {
 	withRelay(t, slowOut, func(t *testing.T, r *testReplica) {
 		r.onSend(hang)
@@ -159,7 +158,6 @@ func TestDestination_StopReturnsWithoutADatabase(t *testing.T) {
 	})
 }
 
-// Rules: OB2, OB3
 func TestDestination_Headers(t *testing.T) {
 	const config = `destinations: {out: {mem: {}, headers: {X-Tenant: ours}, send-attributes: [color, absent], format: cloudevents, queue-settings: {max-attempts: 2}}}`
 	ids := map[string]bool{}
@@ -197,7 +195,6 @@ func TestDestination_Headers(t *testing.T) {
 	require.Len(t, ids, 2)
 }
 
-// Rules: RL2, OB3
 func TestDestination_UnsendableMessagesAreDeadLettered(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, grace-period: 0s, send-attributes: [a], transform: '{"n": body.n}'}}`, func(t *testing.T, r *testReplica) {
 		valid := []byte(`{"n": 1, "other": 2}`)
@@ -218,7 +215,6 @@ func TestDestination_UnsendableMessagesAreDeadLettered(t *testing.T) {
 	})
 }
 
-// Rules: OB4
 func TestDestination_RetriesKeepTheOrderOfAKey(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, timeout: 5s}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(func(ctx context.Context, d *Delivery) error {
@@ -237,7 +233,6 @@ func TestDestination_RetriesKeepTheOrderOfAKey(t *testing.T) {
 	})
 }
 
-// Rules: OB5, RL6
 func TestDestination_FailuresSelectTheAction(t *testing.T) {
 	refused := errors.New("refused token " + testSecret + "\x00\xff")
 	for name, tt := range map[string]struct {
@@ -293,7 +288,6 @@ func TestDestination_FailuresSelectTheAction(t *testing.T) {
 	}
 }
 
-// Rules: M6
 func TestDestination_ExplainQueueReportsAnOutage(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}}, other: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		explain := func(queue string) []diagnosis.QueueFinding {

@@ -41,7 +41,6 @@ routers: {in: {routes: [{to: [out], ` + route + `}]}}
 destinations: {out: {mem: {}, ` + destination + `}}`
 }
 
-// Rules: RL9
 func TestEnvelope_EncodingStaysWithThePayloadUntilATransform(t *testing.T) {
 	const transform = `transform: body.a, on-error: original`
 	readable, unreadable := gzipped(`{"a": 1.0}`), gzipped(`{}`)
@@ -56,7 +55,6 @@ func TestEnvelope_EncodingStaysWithThePayloadUntilATransform(t *testing.T) {
 	}
 }
 
-// Rules: RL9
 func TestEnvelope_KeysAndTombstonesPassEveryStage(t *testing.T) {
 	const transform = `transform: body.a`
 	withRelay(t, pipeline(transform+`, filter: body == null`, transform, transform), func(t *testing.T, r *testReplica) {
@@ -77,7 +75,6 @@ func TestEnvelope_KeysAndTombstonesPassEveryStage(t *testing.T) {
 	}
 }
 
-// Rules: RL9
 func TestEnvelope_AProducerSetsTheEnvelopeWithAttributes(t *testing.T) {
 	withRelay(t, pipeline("", "", ""), func(t *testing.T, r *testReplica) {
 		r.add("out",
@@ -98,7 +95,6 @@ func TestEnvelope_AProducerSetsTheEnvelopeWithAttributes(t *testing.T) {
 	})
 }
 
-// Rules: RL9
 func TestEnvelope_BinaryAndRepeatedHeadersAreKept(t *testing.T) {
 	withRelay(t, pipeline("keep-headers: [latin, binary, list]", "", "send-attributes: [latin, binary, list]"), func(t *testing.T, r *testReplica) {
 		headers := map[string]string{"latin": "\xe9", "binary": "\x00\x01"}
@@ -125,7 +121,6 @@ func eventHeaders(d *Delivery) map[string]string {
 	return headers
 }
 
-// Rules: RL10
 func TestEnvelope_BothModesAreTheSameEvent(t *testing.T) {
 	modes := []Event{
 		{Body: []byte(`{"total":10.00}`), ContentType: "application/json", Headers: binaryEventHeaders()},
@@ -146,7 +141,6 @@ func TestEnvelope_BothModesAreTheSameEvent(t *testing.T) {
 	}
 }
 
-// Rules: RL10
 func TestEnvelope_ATransformKeepsTheEventsIdentity(t *testing.T) {
 	for transform, want := range map[string]Event{
 		"body":      {Body: []byte(structuredEvent), ContentType: StructuredType, Headers: map[string]string{}},
@@ -159,7 +153,6 @@ func TestEnvelope_ATransformKeepsTheEventsIdentity(t *testing.T) {
 	}
 }
 
-// Rules: RL10
 func TestEnvelope_ABatchIsSplitIntoItsEvents(t *testing.T) {
 	second := strings.Replace(structuredEvent, `"7"`, `"8"`, 1)
 	batch := Event{
@@ -180,7 +173,6 @@ func TestEnvelope_ABatchIsSplitIntoItsEvents(t *testing.T) {
 	})
 }
 
-// Rules: RL9
 func TestEnvelope_StoreHoldsFewDecompressedEventsAtATime(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}, transform: body.a, on-error: original}}`, func(t *testing.T, r *testReplica) {
 		large := Event{Body: gzipped(`{"a": "` + strings.Repeat("x", maxBatchBytes) + `"}`), Headers: map[string]string{"content-encoding": "gzip"}}
@@ -194,7 +186,6 @@ func TestEnvelope_StoreHoldsFewDecompressedEventsAtATime(t *testing.T) {
 	})
 }
 
-// Rules: RL9
 func TestEnvelope_WebhooksDecompressFewCloudEventsAtATime(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {webhook: true}, transform: body.absent, on-error: original}}`, func(t *testing.T, r *testReplica) {
 		r.store.Inject(faults.Enqueue, faults.Fault{Hang: true})
@@ -215,7 +206,6 @@ func TestEnvelope_WebhooksDecompressFewCloudEventsAtATime(t *testing.T) {
 	})
 }
 
-// Rules: RL9
 func TestEnvelope_RepeatedValuesAreSeparatedOnlyByLengthsThatFit(t *testing.T) {
 	require.Equal(t, []string{"a, b", "", "c"}, splitValues("a, b, , c", "4,0,1"))
 	for _, lengths := range []string{"", "4", "4,0", "3,1,1", "4,0,1,0", "-1", "99", "x"} {

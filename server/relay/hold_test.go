@@ -74,7 +74,6 @@ func (r *testReplica) findings(cause api.QueueCause) []diagnosis.QueueFinding {
 	return slices.DeleteFunc(x.Findings, func(f diagnosis.QueueFinding) bool { return f.Cause != cause })
 }
 
-// Rules: OB6
 func TestHold_SlowHealthyReceiverGetsTheFullConcurrencyInOrder(t *testing.T) {
 	for name, tt := range map[string]struct {
 		config string
@@ -103,7 +102,6 @@ func TestHold_SlowHealthyReceiverGetsTheFullConcurrencyInOrder(t *testing.T) {
 	}
 }
 
-// Rules: OB6
 func TestHold_FailingGroupsDoNotDelayTheOthers(t *testing.T) {
 	for name, fail := range map[string]func(context.Context, *Delivery) error{
 		"504": gatewayTimeout, "hang": hang, "throttle": throttle(time.Hour),
@@ -124,7 +122,6 @@ func TestHold_FailingGroupsDoNotDelayTheOthers(t *testing.T) {
 	}
 }
 
-// Rules: OB6
 func TestHold_HealthyMessagesPassFailingOnesAtOneAddress(t *testing.T) {
 	withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(gatewayTimeout))
@@ -135,7 +132,6 @@ func TestHold_HealthyMessagesPassFailingOnesAtOneAddress(t *testing.T) {
 	})
 }
 
-// Rules: OB6
 func TestHold_HeldGroupTakesNoSlotsAndIsRarelyRead(t *testing.T) {
 	withRelay(t, strings.Replace(limitedOut, "32", "4", 1), func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(25 * time.Second)))
@@ -158,7 +154,6 @@ func TestHold_HeldGroupTakesNoSlotsAndIsRarelyRead(t *testing.T) {
 	})
 }
 
-// Rules: OB6
 func TestHold_HeldGroupWithoutALimitLetsOthersPass(t *testing.T) {
 	withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(10 * time.Second)))
@@ -172,7 +167,6 @@ func TestHold_HeldGroupWithoutALimitLetsOthersPass(t *testing.T) {
 	})
 }
 
-// Rules: OB6
 func TestHold_FailureToConnectHoldsTheDestination(t *testing.T) {
 	withRelay(t, perTenantOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(refuseConnection))
@@ -189,7 +183,6 @@ func TestHold_FailureToConnectHoldsTheDestination(t *testing.T) {
 	})
 }
 
-// Rules: OB6
 func TestHold_OutageOfAnHourLosesNothingAndKeepsTheOrder(t *testing.T) {
 	need.Slow(t, "simulates at least an hour")
 	for name, fail := range map[string]func(context.Context, *Delivery) error{
@@ -218,7 +211,6 @@ func TestHold_OutageOfAnHourLosesNothingAndKeepsTheOrder(t *testing.T) {
 	}
 }
 
-// Rules: OB5
 func TestHold_QueueThatAnEnqueueCreatedGetsTheDestinationsAttempts(t *testing.T) {
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		r.add("out", withPayloads("a")...)
@@ -237,7 +229,6 @@ func TestHold_QueueThatAnEnqueueCreatedGetsTheDestinationsAttempts(t *testing.T)
 	})
 }
 
-// Rules: OB5
 func TestHold_ThrottlingNeitherShortensALifeNorLastsForever(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {max-attempts: 2}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(throttle(time.Second))
@@ -278,7 +269,6 @@ func TestRetryAfter_HoldsOtherMessagesBriefly(t *testing.T) {
 	}
 }
 
-// Rules: OB6
 func TestHold_HeldMessageIsNotLeasedOnItsLastAttempt(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, queue-settings: {max-in-flight-per-group: 4, max-attempts: 1}}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(time.Minute)))
@@ -291,7 +281,6 @@ func TestHold_HeldMessageIsNotLeasedOnItsLastAttempt(t *testing.T) {
 	})
 }
 
-// Rules: OB6
 func TestHold_StopReleasesHeldMessagesWithoutAnAttempt(t *testing.T) {
 	withRelay(t, limitedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failBad(throttle(time.Minute)))
@@ -305,7 +294,6 @@ func TestHold_StopReleasesHeldMessagesWithoutAnAttempt(t *testing.T) {
 	})
 }
 
-// Rules: OB5
 func TestHold_DestinationNeverLowersTheServersAttempts(t *testing.T) {
 	for _, limit := range []int32{0, 500} {
 		withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
@@ -320,7 +308,6 @@ func TestHold_DestinationNeverLowersTheServersAttempts(t *testing.T) {
 	}
 }
 
-// Rules: OB13
 func TestHold_OnlyAHoldOfTheDestinationExplainsABacklog(t *testing.T) {
 	for name, tt := range map[string]struct {
 		throttled []storage.NewMessage
@@ -353,7 +340,6 @@ func TestHold_OnlyAHoldOfTheDestinationExplainsABacklog(t *testing.T) {
 	}
 }
 
-// Rules: OB14
 func TestHold_UnroutableMessages(t *testing.T) {
 	const template = `mem: {address: "{{ topic }}"}`
 	for name, tt := range map[string]struct {
@@ -399,7 +385,6 @@ func (r *testReplica) destinationFault() string {
 	return ""
 }
 
-// Rules: OB13
 func TestHold_LastingFailuresAreReported(t *testing.T) {
 	unauthorized := failWith(&SendError{Err: errors.New("HTTP 401")})
 	for name, tt := range map[string]struct {
@@ -433,7 +418,6 @@ func TestHold_LastingFailuresAreReported(t *testing.T) {
 	}
 }
 
-// Rules: OB13
 func TestHold_FaultEndsWithItsMessages(t *testing.T) {
 	withRelay(t, fixedOut, func(t *testing.T, r *testReplica) {
 		r.onSend(failWith(&SendError{Err: errors.New("HTTP 401")}))

@@ -25,7 +25,6 @@ func manyDestinations(n int) string {
 	return config.String()
 }
 
-// Rules: W4
 func TestIdle_DestinationsShareOnePoll(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, other *testReplica) {
 		var calls atomic.Int64
@@ -43,7 +42,7 @@ func TestIdle_DestinationsShareOnePoll(t *testing.T) {
 	})
 }
 
-// Rules: W1, W3
+// Rules: W1
 func TestIdle_QueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
 	for name, tt := range map[string]struct {
 		fault faults.Fault
@@ -71,7 +70,6 @@ func TestIdle_QueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
 	}
 }
 
-// Rules: W3
 func TestIdle_QueueFindsADelayThatEndsBeforeItsOwn(t *testing.T) {
 	withRelay(t, manyDestinations(10), func(t *testing.T, r *testReplica) {
 		other := startReplica(t, r.store.Store, ``)

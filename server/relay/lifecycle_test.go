@@ -57,7 +57,6 @@ func writeCertificate(t *testing.T, certFile, keyFile string) {
 	require.NoError(t, os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), 0o600))
 }
 
-// Rules: RL7
 func TestLifecycle_ReloadRestartsOnlyWhatChanged(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
@@ -102,7 +101,6 @@ destinations:
 	})
 }
 
-// Rules: RL7
 func TestLifecycle_UnchangedStagesKeepTheirState(t *testing.T) {
 	const config = "sources: {in: {mem: {}}}\ndestinations: {slow: {mem: {}}, down: {mem: {}}}\n"
 	withRelay(t, ``, func(t *testing.T, r *testReplica) {
@@ -129,7 +127,6 @@ func TestLifecycle_UnchangedStagesKeepTheirState(t *testing.T) {
 	})
 }
 
-// Rules: RL7
 func TestLifecycle_ChangedStageFinishesItsSendsWithinTheConcurrencyLimit(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, timeout: 5m}}`, func(t *testing.T, r *testReplica) {
 		finish := r.blockSlow()
@@ -154,7 +151,6 @@ func TestLifecycle_ChangedStageFinishesItsSendsWithinTheConcurrencyLimit(t *test
 	})
 }
 
-// Rules: RL7
 func TestLifecycle_StopInterruptsAReplacedStage(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, timeout: 5m}}`, func(t *testing.T, r *testReplica) {
 		r.blockSlow()
@@ -166,7 +162,6 @@ func TestLifecycle_StopInterruptsAReplacedStage(t *testing.T) {
 	})
 }
 
-// Rules: RL7
 func TestLifecycle_ChangedSourceConnectsAfterItHasDisconnected(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		var connections atomic.Int32

@@ -28,23 +28,40 @@ func newMetrics(r *Relay) *metrics {
 		m.collectors = append(m.collectors, c)
 		return c
 	}
-	m.outboxMessages = counter("queuebox_outbox_messages_total", "Delivery attempts that were settled, by status.", "destination", "status")
-	m.reclaimed = counter("queuebox_outbox_messages_reclaimed_total", "Expired leases that a destination took over.", "destination")
-	m.httpResponses = counter("queuebox_http_publish_responses_total", "Responses from HTTP destinations.", "destination", "status_class")
-	m.routerMessages = counter("queuebox_router_messages_total", "Messages that a router settled, by status.", "router", "status")
-	m.inboxMessages = counter("queuebox_inbox_messages_total", "Events that a source received, by status.", "source", "status")
-	m.inboxRejections = counter("queuebox_inbox_rejections_total", "Events that a source rejected, by reason.", "source", "reason")
-	m.scheduleTicks = counter("queuebox_schedule_ticks_total", "Ticks of a schedule that this replica handled, by status.", "schedule", "status")
-	m.transformFailures = counter("queuebox_transform_failures_total", "Transforms that could not be evaluated, by kind of stage.", "stage")
+	m.outboxMessages = counter("queuebox_outbox_messages_total",
+		"[STABLE] Claimed messages by outcome: `sent`, `retried`, `dead`, `dropped` (unroutable), `released` (put "+
+			"back without using an attempt) or `cancelled`.", "destination", "status")
+	m.reclaimed = counter("queuebox_outbox_messages_reclaimed_total",
+		"[STABLE] Messages that the destination claimed again after their lease expired. The receiving system may "+
+			"get each of them twice.", "destination")
+	m.httpResponses = counter("queuebox_http_publish_responses_total",
+		"[STABLE] Responses from HTTP destinations, by class, such as `2xx`.", "destination", "status_class")
+	m.routerMessages = counter("queuebox_router_messages_total",
+		"[STABLE] Messages that the router settled: `routed`, `retried`, `dead`, `released` or `cancelled`.", "router", "status")
+	m.inboxMessages = counter("queuebox_inbox_messages_total",
+		"[STABLE] Events received: `stored`, `duplicate`, `filtered` (dropped by the source's `filter`) or "+
+			"`rejected`.", "source", "status")
+	m.inboxRejections = counter("queuebox_inbox_rejections_total",
+		"[STABLE] Rejected events by reason, such as `unauthenticated`, `missing_key` or `too_large`.", "source", "reason")
+	m.scheduleTicks = counter("queuebox_schedule_ticks_total",
+		"[STABLE] Ticks that this replica handled, by outcome: `enqueued`, `duplicate`, `skipped` or `missed`.", "schedule", "status")
+	m.transformFailures = counter("queuebox_transform_failures_total",
+		"[STABLE] Failed evaluations of a `transform` expression, by where they ran: `source`, `router` or "+
+			"`destination`.", "stage")
 	m.publishDuration = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "queuebox_outbox_publish_duration_seconds", Help: "Duration of a send, including failed ones.",
+		Name:    "queuebox_outbox_publish_duration_seconds",
+		Help:    "[STABLE] Duration of a delivery, whether or not it succeeded.",
 		Buckets: []float64{.001, .005, .025, .1, .5, 2.5, 10, 30},
 	}, []string{"destination"})
 	m.collectors = append(m.collectors, m.publishDuration)
-	m.held = prometheus.NewDesc("queuebox_outbox_held", "1 while this replica holds the whole destination.", []string{"destination"}, nil)
-	m.oldestPending = prometheus.NewDesc("queuebox_outbox_oldest_pending_age_seconds", "Time for which the destination's oldest due message has waited.", []string{"destination"}, nil)
-	m.connected = prometheus.NewDesc("queuebox_inbox_source_connected", "1 while this replica can read from the source's message broker.", []string{"source"}, nil)
-	m.disabled = prometheus.NewDesc("queuebox_relay_stage_disabled", "1 while a stage waits for the repair of a queue.", []string{"stage", "name"}, nil)
+	m.held = prometheus.NewDesc("queuebox_outbox_held",
+		"[STABLE] 1 while this replica holds the whole destination.", []string{"destination"}, nil)
+	m.oldestPending = prometheus.NewDesc("queuebox_outbox_oldest_pending_age_seconds",
+		"[STABLE] How long the oldest due message in the destination's queue has waited.", []string{"destination"}, nil)
+	m.connected = prometheus.NewDesc("queuebox_inbox_source_connected",
+		"[STABLE] 1 while this replica can read from a Kafka, AMQP or NATS source.", []string{"source"}, nil)
+	m.disabled = prometheus.NewDesc("queuebox_relay_stage_disabled",
+		"[STABLE] 1 while a source, router, destination or schedule is disabled.", []string{"stage", "name"}, nil)
 	return m
 }
 

@@ -20,7 +20,12 @@ import (
 
 // queueSpec has the options that select a stage's queue.
 type queueSpec struct {
-	Queue    string        `yaml:"queue"`
+	// The queue that the stage enqueues to or claims from. Only one router or destination may consume a
+	// queue.
+	// Default: The stage's name.
+	Queue string `yaml:"queue"`
+	// [Settings of the queue](../guides/queue-settings.md#which-value-applies), applied at each start
+	// and reload. Use 0 for no limit, and `{}` to withdraw all earlier settings.
 	Settings *settingsSpec `yaml:"queue-settings"`
 }
 
@@ -157,7 +162,7 @@ func orderingMode(name string) storage.OrderingMode {
 }
 
 // validate finds the mistakes in the configuration. It does not read the database, because a tenant
-// must not be able to prevent a start or reload (A18).
+// must not be able to prevent a start or reload.
 func (plans queuePlans) validate(r *Relay) error {
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
 		p := plans[name]
@@ -204,7 +209,7 @@ func (p *queuePlan) declare(ctx context.Context, r *Relay, name string) (storage
 	}
 	res, err := r.admin.ConfigureQueue(ctx, r.caller, name, declaration, p.defaults(r.QueueDefaults))
 	if reasonOf(err) == api.ReasonInvalidArgument {
-		// A tenant's schedule may need a longer retention, and must not disable the stage (A18).
+		// A tenant's schedule may need a longer retention, and must not disable the stage.
 		r.Logger.WarnContext(ctx, "queue-settings were refused; the queue keeps its settings", "queue", name, "error", err)
 		res.Queue, err = r.admin.GetQueue(ctx, r.caller, name)
 	}
@@ -247,7 +252,7 @@ func (s *stage) prepareQueue(ctx context.Context, name string) (storage.Queue, e
 const repairInterval = 5 * time.Second
 
 // check creates the missing queues of a stage. It disables the stage if that fails or if a schedule's
-// queue forgets idempotency keys too early (SC2), and otherwise enables it.
+// queue forgets idempotency keys too early, and otherwise enables it.
 func (s *stage) check(ctx context.Context) {
 	q, err := s.prepareQueue(ctx, s.queue)
 	if err == nil && s.kind == KindSource {
@@ -284,7 +289,7 @@ func (s *stage) check(ctx context.Context) {
 
 // coverDedupWindow raises the retention of a source's queue to the source's dedup-window. If someone
 // has chosen a shorter one, it reports that. The source runs in either case, because a possible
-// duplicate is better than a lost event (IN4).
+// duplicate is better than a lost event.
 func (s *stage) coverDedupWindow(ctx context.Context, q *storage.Queue) {
 	settings := q.QueueSettings
 	if api.RaiseRetention(settings, s.retention.Period) != settings {
@@ -317,7 +322,7 @@ func (s *stage) awaitRetention(ctx context.Context) {
 }
 
 // prepareMoves creates the missing queues to which c moves running sources. Without its queue, such
-// a source would start to refuse events, so a failure must stop the reload (A18).
+// a source would start to refuse events, so a failure must stop the reload.
 func (r *Relay) prepareMoves(ctx context.Context, c *Config) error {
 	running := r.config.Load().sources
 	for _, s := range c.sources {

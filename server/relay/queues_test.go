@@ -29,7 +29,6 @@ func (r *testReplica) disabledStages() map[string]string {
 	return disabled
 }
 
-// Rules: A18
 func TestQueues_StartupDisablesOnlyTheAffectedStagesUntilTheRepair(t *testing.T) {
 	const config = `
 sources: {in: {mem: {webhook: true}, queue: short, dedup-window: 1h}}
@@ -80,7 +79,6 @@ destinations: {out: {mem: {}, queue: short}}`
 	})
 }
 
-// Rules: RL1
 func TestQueues_WithdrawnSettingReturnsToTheStagesDefault(t *testing.T) {
 	withRelay(t, `destinations: {my: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		ctx, anyone := t.Context(), access.Caller{}
@@ -99,7 +97,6 @@ func TestQueues_WithdrawnSettingReturnsToTheStagesDefault(t *testing.T) {
 	})
 }
 
-// Rules: RL1
 func TestQueue_SettingsAreADeclaration(t *testing.T) {
 	const created = `destinations: {my: {mem: {}, queue-settings: {lease: 1m, max-attempts: 3, max-messages: 7, max-in-flight: 4}}}`
 	const changed = `destinations: {my: {mem: {}, queue-settings: {lease: 2m, max-messages: 0, max-in-flight: 5}}}`
@@ -131,14 +128,12 @@ func TestQueue_SettingsAreADeclaration(t *testing.T) {
 	})
 }
 
-// Rules: RL1
 func TestQueue_OfRejectedEventsCausesNoWarning(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		require.NotContains(t, r.logged(), "queue-settings")
 	})
 }
 
-// Rules: A18
 func TestQueues_ReloadDoesNotMoveASourceToAQueueThatCannotExist(t *testing.T) {
 	const moved = `sources: {in: {mem: {webhook: true}, queue: new}}`
 	withRelay(t, `{}`, func(t *testing.T, unlimited *testReplica) {
@@ -154,7 +149,6 @@ func TestQueues_ReloadDoesNotMoveASourceToAQueueThatCannotExist(t *testing.T) {
 	})
 }
 
-// Rules: A18
 func TestQueues_SourceStoresEventsAfterAReloadDuringAnOutage(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		r.store.Inject(faults.GetQueue, faults.Fault{Refuse: true})
@@ -168,7 +162,6 @@ func TestQueues_SourceStoresEventsAfterAReloadDuringAnOutage(t *testing.T) {
 
 const day = 24 * time.Hour
 
-// Rules: IN4
 func TestQueues_SourceRaisesARetentionThatNobodyChose(t *testing.T) {
 	withRelay(t, `destinations: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		for i, tt := range []struct {
@@ -188,7 +181,6 @@ func TestQueues_SourceRaisesARetentionThatNobodyChose(t *testing.T) {
 	})
 }
 
-// Rules: IN4
 func TestQueues_SourceReportsARetentionThatSomeoneChose(t *testing.T) {
 	withRelay(t, `{}`, func(t *testing.T, r *testReplica) {
 		spec := api.QueueSpec{Name: "in", Settings: api.Settings{CompletedRetention: new(time.Hour)}}

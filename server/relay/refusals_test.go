@@ -34,7 +34,6 @@ func (r *testReplica) sendUnsigned() {
 	r.source("in").ReportUnverified(r.t.Context(), CodeUnauthenticated, ErrAnonymous)
 }
 
-// Rules: IN11
 func TestRefusals_SustainedRefusalsAreAProblem(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		other := startReplica(t, r.store.Store, `{}`)
@@ -55,7 +54,6 @@ func TestRefusals_SustainedRefusalsAreAProblem(t *testing.T) {
 	})
 }
 
-// Rules: IN11
 func TestRefusals_OneOversizedEventIsAProblem(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		r.source("in").ReportUnverified(t.Context(), CodeTooLarge, errors.New("too large"))
@@ -66,7 +64,6 @@ func TestRefusals_OneOversizedEventIsAProblem(t *testing.T) {
 	})
 }
 
-// Rules: IN11
 func TestRefusals_BriefRefusalsAreOnlyNoted(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		for range 2 {
@@ -81,7 +78,6 @@ func TestRefusals_BriefRefusalsAreOnlyNoted(t *testing.T) {
 	})
 }
 
-// Rules: IN11
 func TestRefusals_UnverifiedRequestsAreAProblemOnlyWhileNothingVerifies(t *testing.T) {
 	for _, interval := range []time.Duration{15 * time.Second, 20 * time.Minute} {
 		withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
@@ -104,7 +100,6 @@ func TestRefusals_UnverifiedRequestsAreAProblemOnlyWhileNothingVerifies(t *testi
 	}
 }
 
-// Rules: IN11
 func TestRefusals_UnsignedRequestsAreAProblemOnlyWithoutPauses(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		for _, interval := range []time.Duration{5 * time.Minute, 10 * time.Second} {
@@ -118,7 +113,6 @@ func TestRefusals_UnsignedRequestsAreAProblemOnlyWithoutPauses(t *testing.T) {
 	})
 }
 
-// Rules: IN11
 func TestRefusals_OneSignedRequestDoesNotMakeUnsignedOnesAProblem(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		r.forge()
@@ -131,8 +125,6 @@ func TestRefusals_OneSignedRequestDoesNotMakeUnsignedOnesAProblem(t *testing.T) 
 }
 
 // With a wrong verify.header, every genuine request looks unsigned.
-//
-// Rules: IN11
 func TestRefusals_UnsignedRequestAfterAPauseNeitherEndsNorExtendsAProblem(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		burst := func() {
@@ -159,7 +151,6 @@ func TestRefusals_UnsignedRequestAfterAPauseNeitherEndsNorExtendsAProblem(t *tes
 	})
 }
 
-// Rules: IN11
 func TestRefusals_UnverifiedRequestsAreNoProblemWhileAnotherReplicaVerifies(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		other := startReplica(t, r.store.Store, correctedSource)
@@ -179,7 +170,6 @@ func TestRefusals_UnverifiedRequestsAreNoProblemWhileAnotherReplicaVerifies(t *t
 	})
 }
 
-// Rules: IN11
 func TestRefusals_ConsumerThatCannotStoreIsAProblem(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		for _, outage := range []time.Duration{20 * time.Second, 5 * time.Minute} {

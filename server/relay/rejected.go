@@ -53,7 +53,7 @@ func unescape(s string) string {
 	return s
 }
 
-// rejected returns the message that keeps an unusable event in the queue "QUEUE.rejected" (IN9).
+// rejected returns the message that keeps an unusable event in the queue "QUEUE.rejected".
 // The broker must not refuse this message too, whatever the event contains. The payload is a line of
 // JSON and then the body. Any header can hold a credential, so none goes in the attributes, which
 // observers can read.
@@ -87,7 +87,7 @@ func (s *Source) rejected(e *Event, r *Rejection) pending {
 	if id == "" && s.webhook != nil {
 		id = string(envelope)
 	} else if id == "" {
-		id = rand.Text() // IN5: such events are not deduplicated
+		id = rand.Text() // such events are not deduplicated
 	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q%x", []string{s.name, id, cloudEvent[eventPrefix+"source"], e.Topic, e.Key}, sha256.Sum256(e.Body)))
 	return pending{e, storage.NewMessage{

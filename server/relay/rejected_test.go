@@ -95,7 +95,6 @@ func (r *testReplica) problemSeries() (series []string) {
 	return series
 }
 
-// Rules: IN9
 func TestRejected_ReplayKeepsOrderAndIdentity(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.keep("1", "2", "2", "3", "4", "5", "6")
@@ -123,7 +122,6 @@ func TestRejected_ReplayKeepsOrderAndIdentity(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_EventIsNotAcknowledgedUnlessItIsKept(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
@@ -132,7 +130,6 @@ func TestRejected_EventIsNotAcknowledgedUnlessItIsKept(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_OnlyRetriesAreKeptOnce(t *testing.T) {
 	const config = `sources: {a: {queue: in, mem: {webhook: true}, topic: body.x}, b: {queue: in, mem: {}, topic: body.x}}`
 	withRelay(t, config, func(t *testing.T, r *testReplica) {
@@ -164,7 +161,6 @@ func TestRejected_OnlyRetriesAreKeptOnce(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_KeptEventRoundTripsWithoutCredentials(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		const config = `sources: {in: {mem: {token: {env: SECRET}}, filter: body.wrong, keep-headers: [x-page-token]}}`
@@ -193,7 +189,6 @@ func TestRejected_KeptEventRoundTripsWithoutCredentials(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_TruncatedForgedAndInvalidEventsAreNotReplayed(t *testing.T) {
 	const config = `sources: {in: {mem: {}}}`
 	withRelay(t, config, func(t *testing.T, r *testReplica) {
@@ -213,7 +208,6 @@ func TestRejected_TruncatedForgedAndInvalidEventsAreNotReplayed(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, old *testReplica) {
 		var want []string
@@ -247,7 +241,6 @@ func TestRejected_ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_ReplayStopsAtAFullQueue(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {webhook: true}, topic: body.wrong, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *testReplica) {
 		r.keep("1", "2", "3")
@@ -259,7 +252,6 @@ func TestRejected_ReplayStopsAtAFullQueue(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_OnlyThePayloadHasHeaders(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		headers := map[string]string{"x-origin-verify": "private", "x-webhook-key": "private", "x-original-uri": "/hook?token=private"}
@@ -277,7 +269,6 @@ func TestRejected_OnlyThePayloadHasHeaders(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_EventIsKeptAtTheLimitOfQueues(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, other *testReplica) {
 		r := startReplica(t, other.store, brokenSource, func(c *options.Options) { c.MaxQueues = 1 })
@@ -288,7 +279,6 @@ func TestRejected_EventIsKeptAtTheLimitOfQueues(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_ReplayNeedsTheOperatorRoleAndASource(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *testReplica) {
 		r.keep("1")
@@ -308,7 +298,6 @@ func TestRejected_ReplayNeedsTheOperatorRoleAndASource(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_KeptEventsNeverExpireAndAreExplained(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, other *testReplica) {
 		r := startReplica(t, other.store, brokenSource, func(c *options.Options) { c.QueueDefaults.DeadRetention = time.Second })
@@ -337,7 +326,6 @@ func TestRejected_KeptEventsNeverExpireAndAreExplained(t *testing.T) {
 	})
 }
 
-// Rules: IN9
 func TestRejected_ReplayUsesThePresetOfTheCorrectedSource(t *testing.T) {
 	withRelay(t, correctedSource, func(t *testing.T, r *testReplica) {
 		_, err := r.source("in").Accept(t.Context(), &Event{Headers: map[string]string{"delivery": "1"}})

@@ -9,8 +9,8 @@
 // stages. They keep all durable state in queues, through package broker, and can run on every
 // replica.
 //
-// The subpackages webhook, kafka, amqp and nats each implement a [Protocol]. The rules that
-// stages follow are in docs/reference/contract.md and docs/reference/behavior.md.
+// The subpackages webhook, kafka, amqp and nats each implement a [Protocol]. The stages are
+// described in docs/reference/relay.md.
 package relay
 
 import (
@@ -313,7 +313,7 @@ func (s *stage) attach(r *Relay, c *Config) {
 }
 
 // errorText returns the text of err with the configured secrets redacted. An error can contain a
-// secret if it quotes a response from an external system (RL6).
+// secret if it quotes a response from an external system.
 func (s *stage) errorText(err error) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(s.config.redactor.Replace(err.Error()), "\x00", ""), "\uFFFD")
 }

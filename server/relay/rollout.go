@@ -10,9 +10,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// defaultGracePeriod is the default of the option grace-period.
-const defaultGracePeriod = 5 * time.Minute
-
 // A waiting message is tried again after a quarter of the time that it has waited, within these
 // bounds. The lower bound lets the other replicas' polls learn when the message is due.
 const minRecheck, maxRecheck = 2 * time.Second, time.Minute
@@ -25,7 +22,7 @@ const (
 )
 
 // awaitRollout returns s, unless s dead-letters m for a reason that another configuration may not
-// have. Until m's grace period ends, it then returns a release that shows the error (RL8).
+// have. Until m's grace period ends, it then returns a release that shows the error.
 func (w *worker) awaitRollout(ctx context.Context, m *storage.Message, s broker.Settlement) broker.Settlement {
 	if s.ReasonCode != CodeNoRoute && s.ReasonCode != CodeExpressionFailed && s.ReasonCode != CodeInvalidAddress {
 		return s

@@ -41,7 +41,6 @@ func (r *testReplica) requireGracePeriodEnds(d time.Duration, code string) {
 	require.NotContains(r.t, dead.LastError, "unhandled since")
 }
 
-// Rules: RL8
 func TestRollout_MessageWaitsAndIsThenDeadLettered(t *testing.T) {
 	for name, tt := range map[string]struct {
 		config, code string
@@ -68,7 +67,6 @@ func TestRollout_MessageWaitsAndIsThenDeadLettered(t *testing.T) {
 	}
 }
 
-// Rules: RL8
 func TestRollout_HoldKeepsTheGracePeriod(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}, grace-period: 1m}}`, func(t *testing.T, r *testReplica) {
 		r.onSend(failWith(&SendError{Err: errors.New("empty"), DeadCode: CodeInvalidAddress}))
@@ -86,7 +84,6 @@ func TestRollout_HoldKeepsTheGracePeriod(t *testing.T) {
 	})
 }
 
-// Rules: RL8
 func TestRollout_OtherMessagesDoNotWait(t *testing.T) {
 	withRelay(t, `destinations: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		r.add("in", withPayloads("sent")...)
@@ -106,7 +103,6 @@ func (s distantStore) Claim(ctx context.Context, p storage.ClaimParams) (storage
 	return s.Store.Claim(ctx, p)
 }
 
-// Rules: RL8
 func TestRollout_UpdatedReplicaGetsTheMessagesEvenIfItIsSlower(t *testing.T) {
 	for name, tt := range map[string]struct {
 		old, updated, key string
@@ -131,7 +127,6 @@ func TestRollout_UpdatedReplicaGetsTheMessagesEvenIfItIsSlower(t *testing.T) {
 	}
 }
 
-// Rules: RL8
 func TestRollout_ReloadRestartsThePeriodAndCanRepair(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.add("in", withTopic(1, "unknown", "k")...)
@@ -147,7 +142,6 @@ func TestRollout_ReloadRestartsThePeriodAndCanRepair(t *testing.T) {
 	})
 }
 
-// Rules: RL8
 func TestRollout_StartRestartsThePeriod(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.Stop()
@@ -157,7 +151,6 @@ func TestRollout_StartRestartsThePeriod(t *testing.T) {
 	})
 }
 
-// Rules: RL8
 func TestRollout_DelayAndRedriveRestartThePeriod(t *testing.T) {
 	withRelay(t, oldRoutes, func(_ *testing.T, r *testReplica) {
 		r.add("in", storage.NewMessage{Delay: 6 * time.Minute})
@@ -175,7 +168,6 @@ func (r *testReplica) redriveAll() {
 	require.NoError(r.t, err)
 }
 
-// Rules: RL8
 func TestRollout_RedriveGivesAKeyOneNewPeriod(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.add("in", withTopic(20, "new", "k")...)
@@ -190,7 +182,6 @@ func TestRollout_RedriveGivesAKeyOneNewPeriod(t *testing.T) {
 	})
 }
 
-// Rules: RL8
 func TestRollout_RedriveDuringARolloutUnblocksAKey(t *testing.T) {
 	const config = `routers: {in: {queue-settings: {ordering: block-on-dead}, routes: [{topic: %s, to: [out]}]}}`
 	withRelay(t, fmt.Sprintf(config, "old"), func(t *testing.T, outdated *testReplica) {
@@ -205,7 +196,6 @@ func TestRollout_RedriveDuringARolloutUnblocksAKey(t *testing.T) {
 	})
 }
 
-// Rules: RL8
 func TestRollout_RedrivesDoNotProlongAnotherMessagesWait(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.add("in", withTopic(1, "new", "redriven")...)
@@ -218,7 +208,6 @@ func TestRollout_RedrivesDoNotProlongAnotherMessagesWait(t *testing.T) {
 	})
 }
 
-// Rules: RL8
 func TestRollout_WaitsWithinAKeyDoNotAddUp(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		r.add("in", append(withTopic(20, "unknown", "k"), withTopic(1, "old", "k")...)...)
@@ -228,7 +217,6 @@ func TestRollout_WaitsWithinAKeyDoNotAddUp(t *testing.T) {
 	})
 }
 
-// Rules: RL8
 func TestRollout_BacklogOfWaitingMessagesIsPacedAndDelaysNoOther(t *testing.T) {
 	withRelay(t, oldRoutes, func(t *testing.T, r *testReplica) {
 		const backlog = 1000

@@ -17,22 +17,38 @@ import (
 )
 
 type routerSpec struct {
-	Queue       queueSpec     `yaml:",inline"`
-	Concurrency int           `yaml:"concurrency"`
-	GracePeriod time.Duration `yaml:"grace-period"`
-	Match       string        `yaml:"match"`
-	Routes      []struct {
-		Topic      string        `yaml:"topic"`
-		When       string        `yaml:"when"`
-		To         []string      `yaml:"to"`
-		LeaveGroup bool          `yaml:"leave-group"`
-		LeaveBatch bool          `yaml:"leave-batch"`
-		Transform  transformSpec `yaml:",inline"`
-	} `yaml:"routes"`
+	Queue queueSpec `yaml:",inline"`
+	// Messages in progress per replica, up to 1,000.
+	Concurrency int `yaml:"concurrency" default:"64"`
+	// How long a message that the router [cannot handle](#rolling-out-a-change) waits before it becomes
+	// a dead letter.
+	GracePeriod time.Duration `yaml:"grace-period" default:"5m"`
+	// `first` uses only the first matching route, and `all` uses every matching route. If several
+	// matching routes name the same destination or queue, it gets one copy of the message, from the
+	// first of those routes.
+	Match string `yaml:"match" default:"first"`
+	// Required. A list of routes, which are tried in order.
+	Routes []routeSpec `yaml:"routes"`
+}
+
+type routeSpec struct {
+	// A pattern for the message's topic: `*` matches one segment between dots, and `**` any text.
+	// Default: Any topic.
+	Topic string `yaml:"topic"`
+	// An expression that must be true.
+	When string `yaml:"when"`
+	// Required. The destinations or queues that get a copy. `[]` discards the message.
+	To []string `yaml:"to"`
+	// If `true`, copies do not join the group of the original.
+	LeaveGroup bool `yaml:"leave-group"`
+	// If `true`, copies do not join the [batch](../guides/batches.md) of the original, so its callbacks
+	// do not wait for them.
+	LeaveBatch bool          `yaml:"leave-batch"`
+	Transform  transformSpec `yaml:",inline"`
 }
 
 // router copies each message of a queue to other queues. The copies are enqueued in the transaction
-// that completes the message, so a router that has lost its claim forwards nothing (RT2).
+// that completes the message, so a router that has lost its claim forwards nothing.
 type router struct {
 	stage
 
@@ -53,7 +69,7 @@ type route struct {
 }
 
 func parseRouter(c *Config, s *Section) (*router, error) {
-	spec := routerSpec{Queue: queueSpec{Queue: s.Name}, Concurrency: 64, GracePeriod: defaultGracePeriod, Match: "first"}
+	spec := routerSpec{Queue: queueSpec{Queue: s.Name}}
 	if err := s.Decode(&spec); err != nil {
 		return nil, err
 	}
@@ -106,7 +122,7 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 }
 
 // topicPattern compiles a pattern in which "*" matches nonempty text without a dot and "**" matches
-// any text (RT1). It returns nil for an empty pattern.
+// any text. It returns nil for an empty pattern.
 func topicPattern(pattern string) *regexp.Regexp {
 	if pattern == "" {
 		return nil

@@ -20,7 +20,6 @@ import (
 
 const fanOut = `routers: {in: {routes: [{to: [a, b]}]}}`
 
-// Rules: RT1
 func TestRouter_TopicPatterns(t *testing.T) {
 	for pattern, topics := range map[string]map[string]bool{
 		"order.*":  {"order.paid": true, "order.a.b": false, "order.": false, "orderxpaid": false, "my.order.paid": false},
@@ -35,7 +34,6 @@ func TestRouter_TopicPatterns(t *testing.T) {
 	}
 }
 
-// Rules: RT1, RL2
 func TestRouter_Routes(t *testing.T) {
 	const config = `
 routers:
@@ -71,7 +69,6 @@ routers:
 	}
 }
 
-// Rules: RT2
 func TestRouter_CreatesEachCopyOnce(t *testing.T) {
 	for name, tt := range map[string]struct {
 		fault faults.Fault
@@ -101,7 +98,6 @@ func TestRouter_CreatesEachCopyOnce(t *testing.T) {
 	}
 }
 
-// Rules: RT3
 func TestRouter_KeepsTheOrderOfEachKeyOnTwoReplicas(t *testing.T) {
 	withRelay(t, fanOut, func(t *testing.T, r *testReplica) {
 		other := startReplica(t, r.store.Store, fanOut)
@@ -124,7 +120,6 @@ func TestRouter_KeepsTheOrderOfEachKeyOnTwoReplicas(t *testing.T) {
 	})
 }
 
-// Rules: RT4
 func TestRouter_AFullQueueDelaysNoOther(t *testing.T) {
 	const config = fanOut + `
 destinations:
@@ -176,7 +171,6 @@ destinations: {out: {mem: {}}, idle: {mem: {}}}`
 	})
 }
 
-// Rules: RT2
 func TestRouter_CopyInheritsGroupAndBatch(t *testing.T) {
 	const config = `routers: {in: {match: all, routes: [{to: [a]}, {to: [b], leave-group: true}, {to: [c], leave-batch: true}]}}`
 	withRelay(t, config, func(t *testing.T, r *testReplica) {
@@ -199,7 +193,6 @@ func TestRouter_SourceChoosesOrderAndGroup(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestRouter_RelaySharesNoLimitWithAPrincipalNamedRelay(t *testing.T) {
 	withRelay(t, fanOut, func(t *testing.T, r *testReplica) {
 		tenant := &auth.Principal{Name: "relay", Grants: []auth.Grant{{Role: auth.Worker, Pattern: "a"}}, Limits: auth.Limits{Waiters: 1}}

@@ -146,7 +146,6 @@ func (c *scheduleCluster) total(status string, replicas ...*Relay) (n int) {
 	return n
 }
 
-// Rules: SC1
 func TestSchedule_EachTickIsEnqueuedOnce(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:20:00Z", func(t *testing.T, c *scheduleCluster) {
 		a := c.start("every: 1h, payload: old, content-type: text/plain, attributes: {team: ops}")
@@ -170,7 +169,6 @@ func TestSchedule_EachTickIsEnqueuedOnce(t *testing.T) {
 	})
 }
 
-// Rules: SC1
 func TestSchedule_IdleScheduleRarelyQueries(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:20:00Z", func(t *testing.T, c *scheduleCluster) {
 		c.start(`cron: "@daily"`)
@@ -180,7 +178,6 @@ func TestSchedule_IdleScheduleRarelyQueries(t *testing.T) {
 	})
 }
 
-// Rules: SC2
 func TestSchedule_ExpiredKeyIsNotReused(t *testing.T) {
 	const options = "every: 4h, missed: all"
 	for name, test := range map[string]func(*testing.T, *scheduleCluster){
@@ -222,7 +219,6 @@ func TestSchedule_ExpiredKeyIsNotReused(t *testing.T) {
 	}
 }
 
-// Rules: SC3
 func TestSchedule_MissedTicks(t *testing.T) {
 	for policy, want := range map[string]struct {
 		ticks  string
@@ -267,7 +263,6 @@ func TestSchedule_MissedTicks(t *testing.T) {
 	}
 }
 
-// Rules: SC4
 func TestSchedule_DaylightSavingTime(t *testing.T) {
 	// In Berlin, the clocks change at 01:00 UTC on both days.
 	for start, want := range map[string]string{"2026-03-29T00:00:00Z": "01:00", "2026-10-25T00:00:00Z": "00:30"} {
@@ -284,7 +279,6 @@ func TestSchedule_DaylightSavingTime(t *testing.T) {
 	}
 }
 
-// Rules: SC5
 func TestSchedule_Overlap(t *testing.T) {
 	for policy, want := range map[string]struct {
 		before, after      string
@@ -306,7 +300,6 @@ func TestSchedule_Overlap(t *testing.T) {
 	}
 }
 
-// Rules: RL1
 func TestSchedule_InvalidSchedules(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
 		for options, want := range map[string]string{
@@ -334,7 +327,6 @@ func TestSchedule_InvalidSchedules(t *testing.T) {
 	})
 }
 
-// Rules: RL1
 func TestSchedule_ReplacesItsDeletedQueue(t *testing.T) {
 	for _, overlap := range []string{"allow", "skip"} {
 		withScheduleCluster(t, "2030-01-01T00:00:30Z", func(t *testing.T, c *scheduleCluster) {
@@ -355,7 +347,6 @@ func (c *scheduleCluster) reload(r *Relay, config string) {
 	synctest.Wait()
 }
 
-// Rules: RL7
 func TestSchedule_ReloadKeepsReplacesAndStopsASchedule(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
 		r := c.start("every: 10m")
@@ -375,7 +366,6 @@ func TestSchedule_ReloadKeepsReplacesAndStopsASchedule(t *testing.T) {
 	})
 }
 
-// Rules: SC2
 func TestSchedule_ReloadRestartsAScheduleThatWaitsForTheClock(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:00Z", func(t *testing.T, c *scheduleCluster) {
 		r := c.start("every: 10m")
@@ -401,7 +391,6 @@ func TestSchedule_StopWaitsForATickAndEndsTheSchedule(t *testing.T) {
 	})
 }
 
-// Rules: SC9
 func TestSchedule_StoredSchedulesDoNotDelayAFileSchedule(t *testing.T) {
 	withScheduleCluster(t, "2026-06-01T10:00:01Z", func(t *testing.T, c *scheduleCluster) {
 		r := c.start("every: 1m, catch-up: 1m")

@@ -37,11 +37,31 @@ func (s *Section) Errorf(field, format string, args ...any) error {
 
 func joinPath(path, field string) string { return strings.Trim(path+"."+field, ".") }
 
-// Decode stores the section in the struct that v points to, and leaves absent fields unchanged. It
-// uses the yaml tags of the fields and rejects unknown keys. It also reads the value of each
-// [Secret] from its variable or file. A time.Duration may be written in days, such as "7d".
+// Decode stores the section in the struct that v points to. It uses the yaml tags of the fields and
+// rejects unknown keys. An absent field is left unchanged, unless it belongs directly to that struct
+// and has a tag such as default:"30s". Decode also reads the value of each [Secret] from its variable
+// or file. A time.Duration may be written in days, such as "7d".
 func (s *Section) Decode(v any) error {
-	return s.parser.decode(s.node, s.path, reflect.ValueOf(v).Elem())
+	target := reflect.ValueOf(v).Elem()
+	if err := s.setDefaults(target); err != nil {
+		return err
+	}
+	return s.parser.decode(s.node, s.path, target)
+}
+
+func (s *Section) setDefaults(v reflect.Value) error {
+	if v.Kind() != reflect.Struct {
+		return nil
+	}
+	for field, value := range v.Fields() {
+		if text, ok := field.Tag.Lookup("default"); ok {
+			node := &yaml.Node{Kind: yaml.ScalarNode, Value: text}
+			if err := s.parser.decode(node, joinPath(s.path, field.Tag.Get("yaml")), value); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // Template compiles the text of a field that may contain expressions between "{{" and "}}".
@@ -73,10 +93,14 @@ type TextOrSecret struct {
 
 // TLS configures the client side of a TLS connection. Its files are in PEM format.
 type TLS struct {
-	// CA names a file of certificates to trust instead of the system's root certificates.
-	CA         string `yaml:"ca"`
-	Cert       string `yaml:"cert"`
-	Key        string `yaml:"key"`
+	// A file of certificates to trust instead of the system's root certificates.
+	CA string `yaml:"ca"`
+	// A file with a client certificate.
+	Cert string `yaml:"cert"`
+	// A file with the client certificate's private key.
+	Key string `yaml:"key"`
+	// The name to verify.
+	// Default: The host name.
 	ServerName string `yaml:"server-name"`
 }
 

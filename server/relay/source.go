@@ -24,17 +24,33 @@ import (
 )
 
 type sourceSpec struct {
-	Queue          queueSpec            `yaml:",inline"`
-	Transform      transformSpec        `yaml:",inline"`
-	Filter         string               `yaml:"filter"`
-	IdempotencyKey string               `yaml:"idempotency-key"`
-	OrderingKey    string               `yaml:"ordering-key"`
-	GroupKey       string               `yaml:"group-key"`
-	Topic          string               `yaml:"topic"`
-	KeepHeaders    []string             `yaml:"keep-headers"`
-	Delay          time.Duration        `yaml:"delay"`
-	DedupWindow    time.Duration        `yaml:"dedup-window"`
-	Protocol       map[string]yaml.Node `yaml:",inline"`
+	Queue     queueSpec     `yaml:",inline"`
+	Transform transformSpec `yaml:",inline"`
+	// An [expression](#expressions). If it is false, the event is acknowledged but not stored.
+	// Default: Accept all.
+	Filter string `yaml:"filter"`
+	// An expression for the key by which events are deduplicated.
+	// Default: The event's id; see the protocol's page.
+	IdempotencyKey string `yaml:"idempotency-key"`
+	// An expression for the ordering key.
+	// Default: Kafka's record key, otherwise none.
+	OrderingKey string `yaml:"ordering-key"`
+	// An expression for the [group](../guides/groups.md), such as the tenant.
+	GroupKey string `yaml:"group-key"`
+	// An expression for the message's topic, which routers match. It is stored as the attribute
+	// `topic`.
+	// Default: The CloudEvents type, or else the event type of a [preset](relay-http.md#presets), the
+	// Kafka topic, AMQP routing key or NATS subject.
+	Topic string `yaml:"topic"`
+	// Headers and [envelope fields](#envelope-fields) to store as attributes, with lowercase names.
+	// `Authorization`, `Proxy-Authorization`, `Cookie`, `topic`, `kafka-key` and `kafka-tombstone` are
+	// refused.
+	KeepHeaders []string `yaml:"keep-headers"`
+	// The time before a stored event becomes ready.
+	Delay time.Duration `yaml:"delay"`
+	// The minimum time for which [duplicates are recognized](../guides/inbox.md#deduplication).
+	DedupWindow time.Duration        `yaml:"dedup-window" default:"7d"`
+	Protocol    map[string]yaml.Node `yaml:",inline"`
 }
 
 // Source deduplicates and stores the events that a [Receiver] passes to it. Its methods are safe
@@ -57,7 +73,7 @@ type Source struct {
 }
 
 func parseSource(c *Config, s *Section) (*Source, error) {
-	spec := sourceSpec{Queue: queueSpec{Queue: s.Name}, DedupWindow: 7 * 24 * time.Hour}
+	spec := sourceSpec{Queue: queueSpec{Queue: s.Name}}
 	if err := s.Decode(&spec); err != nil {
 		return nil, err
 	}
@@ -298,7 +314,7 @@ func classify(err error) (Status, *Rejection) {
 	switch reasonOf(err) {
 	case api.ReasonIdempotencyKeyReused:
 		// The key exists with different content, which happens when a sender changes headers between
-		// retries. The first copy is kept (IN3).
+		// retries. The first copy is kept.
 		return StatusDuplicate, nil
 	case api.ReasonPayloadTooLarge:
 		return "", &Rejection{CodeTooLarge, api.AsError(err).Message}
@@ -469,7 +485,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 }
 
 // scopedKey prefixes an idempotency key with the source's name, so that the keys of sources that
-// share a queue do not collide (IN3).
+// share a queue do not collide.
 func (s *Source) scopedKey(key string) string {
 	return s.name + ":" + fit(key, api.MaxNameBytes-len(s.name)-1)
 }
@@ -484,7 +500,7 @@ func fit(key string, limit int) string {
 }
 
 // traceOf returns the W3C trace context in headers as message metadata. The result is empty if the
-// trace context is missing or invalid (RL6).
+// trace context is missing or invalid.
 func traceOf(headers map[string]string) storage.Metadata {
 	metadata := propagation.MapCarrier{}
 	if headers["traceparent"] != "" {

@@ -35,7 +35,7 @@ func events(ids ...string) []Event {
 	return es
 }
 
-// Rules: IN1, IN3
+// Rules: IN1
 func TestSource_Accept(t *testing.T) {
 	const config = `
 sources:
@@ -97,7 +97,6 @@ func TestSource_ServesOnlyWebhookSources(t *testing.T) {
 	})
 }
 
-// Rules: IN4
 func TestSource_RetentionCoversTheDedupWindow(t *testing.T) {
 	withRelay(t, `{sources: {in: {mem: {}}}, destinations: {out: {mem: {}}}}`, func(t *testing.T, r *testReplica) {
 		require.Equal(t, 7*24*time.Hour, r.settings("in").CompletedRetention)
@@ -112,7 +111,6 @@ func TestSource_RetentionCoversTheDedupWindow(t *testing.T) {
 	})
 }
 
-// Rules: IN5
 func TestSource_DefaultKeys(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		cloudEvent := map[string]string{"ce-source": "/shop", "ce-id": "7"}
@@ -127,7 +125,6 @@ func TestSource_DefaultKeys(t *testing.T) {
 	})
 }
 
-// Rules: IN6, RL6
 func TestSource_OriginAndTraceReachTheDestination(t *testing.T) {
 	const config = `
 sources: {in: {mem: {}, keep-headers: [X-Kept, X-Source, queuebox.source], topic: headers.kind, filter: '!("cookie" in headers)'}}
@@ -149,7 +146,6 @@ destinations: {out: {mem: {}, send-attributes: [x-kept, x-other]}}`
 	})
 }
 
-// Rules: IN3, IN8
 func TestSource_OneEventDoesNotFailItsBatch(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}, filter: 'int(topic + "0") == 0'}}`, func(t *testing.T, r *testReplica) {
 		batch := events("a", "large", "b", "reused", "type", "c", "expression", "filtered", "d")
@@ -170,7 +166,6 @@ func TestSource_OneEventDoesNotFailItsBatch(t *testing.T) {
 	})
 }
 
-// Rules: IN7
 func TestSource_StoreWaitsForTheDatabaseAndForRoom(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {}, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *testReplica) {
 		r.store.Inject(faults.Enqueue, faults.Fault{Refuse: true})
@@ -192,7 +187,6 @@ func TestSource_StoreWaitsForTheDatabaseAndForRoom(t *testing.T) {
 	})
 }
 
-// Rules: RL1
 func TestSource_ConsumerReconnectsWithBackoff(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, r *testReplica) {
 		var calls atomic.Int32

@@ -33,7 +33,7 @@ func schemaDump(t *testing.T, db string) string {
 	return string(dump)
 }
 
-// D7: only an explicit migration adopts a schema without a version, and only if it is complete and empty.
+// Only an explicit migration adopts a schema without a version, and only if it is complete and empty.
 func TestMigrate_AdoptsSchemaDump(t *testing.T) {
 	for name, create := range map[string]func(testing.TB) string{"sqlite": newSQLite, "postgres": testdb.Postgres, "mysql": testdb.MySQL} {
 		t.Run(name, func(t *testing.T) {

@@ -18,7 +18,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// Rules: D25
 func TestCredentials_PostgresConnectsWithTheCurrentPassword(t *testing.T) {
 	t.Parallel()
 	pg := dbserver.StartPostgres(t, dbserver.Options{})
@@ -42,7 +41,6 @@ func TestCredentials_PostgresConnectsWithTheCurrentPassword(t *testing.T) {
 	}
 }
 
-// Rules: D25
 func TestCredentials_MariaDBConnectsWithTheCurrentPassword(t *testing.T) {
 	t.Parallel()
 	m := dbserver.StartMariaDB(t, dbserver.Options{})

@@ -15,8 +15,6 @@ import (
 
 // The test cannot fill the disk of a shared server, so a trigger raises each engine's disk-full
 // error.
-//
-// Rules: D22
 func TestDisk_FullDiskIsNamed(t *testing.T) {
 	for driver, c := range map[string]struct {
 		create     func(testing.TB) string

@@ -110,7 +110,6 @@ func holdSnapshot(t *testing.T, driver, dsn, query string) {
 	require.NoError(t, tx.QueryRow(query).Scan(new(int)))
 }
 
-// Rules: D21
 func TestDoctor_Postgres(t *testing.T) {
 	pg := dbserver.StartPostgres(t, dbserver.Options{FakeClock: true, Settings: map[string]string{"max_prepared_transactions": "1"}})
 	admin := pg.CreateDatabase("app")
@@ -180,7 +179,6 @@ func TestDoctor_Postgres(t *testing.T) {
 	in.plant("", "warning snapshots: prepared", "")
 }
 
-// Rules: D21
 func TestDoctor_MariaDB(t *testing.T) {
 	// Use a time zone other than UTC, so that the test fails if a check confuses the two.
 	t.Setenv("TZ", "EST5")
@@ -226,7 +224,6 @@ func TestDoctor_MariaDB(t *testing.T) {
 	in.plant("", "warning snapshots", "")
 }
 
-// Rules: D21
 func TestDoctor_SQLite(t *testing.T) {
 	db := newSQLite(t)
 	in, path := installation{t, db, db}, backends.File(db)

@@ -26,7 +26,6 @@ type serverPair struct {
 	limitUser   string        // SQL that limits the user to %d connections
 }
 
-// Rules: D15
 func TestFailover_Postgres(t *testing.T) {
 	first := dbserver.StartPostgres(t, dbserver.Options{})
 	first.Exec("CREATE ROLE app LOGIN")
@@ -82,7 +81,6 @@ func TestFailover_Postgres(t *testing.T) {
 	})
 }
 
-// Rules: D15
 func TestFailover_MariaDB(t *testing.T) {
 	first := dbserver.StartMariaDB(t, dbserver.Options{})
 	first.Exec("CREATE USER app@'127.0.0.1'")

@@ -11,7 +11,6 @@ import (
 	"github.com/queuebox/queuebox/storage/backends"
 )
 
-// Rules: D13
 func TestParameters_AreObeyedOrRefused(t *testing.T) {
 	const pg, ms = "postgres://u@db/q?", "sqlserver://u@db?database=q&"
 	for raw, want := range map[string]string{

@@ -100,7 +100,6 @@ func addMessages(t *testing.T, s storage.Store) {
 	require.Equal(t, storage.ItemApplied, settled.Items[0].Status)
 }
 
-// Rules: D7
 func TestSchema_DryRunAndMissingObjects(t *testing.T) {
 	type damage struct{ sql, object string }
 	for name, engine := range map[string]struct {
@@ -172,8 +171,6 @@ func TestSchema_DryRunAndMissingObjects(t *testing.T) {
 
 // Another session holds locks that conflict with every write and schema change. A migration that
 // asked for a lock that delays calls would wait for that session.
-//
-// Rules: D7
 func TestSchema_CurrentSchemaNeedsNoLock(t *testing.T) {
 	for name, engine := range map[string]struct {
 		create func(testing.TB) string
@@ -215,8 +212,6 @@ func TestSchema_CurrentSchemaNeedsNoLock(t *testing.T) {
 }
 
 // Development builds edit the first migration in place, so the version does not identify a schema.
-//
-// Rules: D7
 func TestSchema_OtherBuildIsRefused(t *testing.T) {
 	// The version table of the builds that stored no checksums. They had reached version 4.
 	const unchecked = "DROP TABLE @queuebox_version; CREATE TABLE @% (version_id bigint, is_applied boolean); INSERT INTO @% VALUES (4, true);"
@@ -254,8 +249,6 @@ func TestSchema_OtherBuildIsRefused(t *testing.T) {
 }
 
 // A running server notices that its database was replaced by one with the same version and objects.
-//
-// Rules: D7
 func TestSchema_ReadyComparesChecksums(t *testing.T) {
 	db := newSQLite(t)
 	s := mustOpenMigrated(t, db)
@@ -263,7 +256,6 @@ func TestSchema_ReadyComparesChecksums(t *testing.T) {
 	requireOtherBuild(t, s.Ready(t.Context()))
 }
 
-// Rules: D7
 func TestSchema_MissingColumn(t *testing.T) {
 	db := newSQLite(t)
 	migrate(t, db)
@@ -330,8 +322,6 @@ func requireMissing(t *testing.T, err error, object string) {
 }
 
 // By default, a MySQL dump omits stored procedures.
-//
-// Rules: D7
 func TestSchema_DumpWithoutProcedures(t *testing.T) {
 	source, restored := testdb.MySQL(t), testdb.MySQL(t)
 	migrate(t, source)
@@ -367,7 +357,7 @@ func TestMigrate_RefusesUnusablePostgresSchema(t *testing.T) {
 	}
 }
 
-// D7: renaming a table keeps the number of objects, so a failed statement must prompt the comparison.
+// Renaming a table keeps the number of objects, so a failed statement must prompt the comparison.
 func TestReady_ComparesNamesAfterAnError(t *testing.T) {
 	for table, create := range map[string]func(testing.TB) string{"queuebox.queue": testdb.Postgres, "queue": testdb.MySQL} {
 		t.Run(table, func(t *testing.T) {

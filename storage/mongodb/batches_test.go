@@ -38,7 +38,7 @@ func TestBatches(t *testing.T) {
 		"F2_member_of_the_home_queue_locks_it_once": ownHome,
 		"F1_sweep_repeats_a_failed_release":         failedRelease,
 		"F1_callbacks_are_released_in_pages":        manyCallbacks,
-		"D19_locked_home_fails_only_its_members":    combinedWithLockedHome,
+		"locked_home_fails_only_its_members":        combinedWithLockedHome,
 		"D20_release_survives_a_clock_set_back":     releaseAfterClockSetBack,
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -84,7 +84,7 @@ func (k *claimer) run() error {
 		k.res.NextReady, err = k.firstDue(stageDelayed, time.Time{})
 	}
 	if err == nil && allowed == 0 && !replayed {
-		return errRollback // an empty claim must write nothing (C11)
+		return errRollback // an empty claim must write nothing
 	}
 	return err
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// Rules: D25
 func TestCredentials_ConnectsWithTheCurrentCredentials(t *testing.T) {
 	need.Slow(t, "starts a replica set")
 	t.Parallel()

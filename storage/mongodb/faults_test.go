@@ -29,7 +29,7 @@ func TestFaults(t *testing.T) {
 	run("O9_waiting_repairs_do_not_delay_others", waitingRepairs)
 	run("C14_maintenance_reads_few_leases", oldClaimIDs)
 	run("D6_purge_of_a_long_history_is_bounded", longHistory)
-	run("D7_dropped_database_can_be_migrated", droppedDatabase) // must be last
+	run("dropped_database_can_be_migrated", droppedDatabase) // must be last
 }
 
 // A transaction can read a change that a failover would undo. Only its commit rules that out.

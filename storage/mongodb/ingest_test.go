@@ -45,7 +45,6 @@ func TestIngest(t *testing.T) {
 	}
 }
 
-// Rules: D21
 func TestIngest_MessagesThatNoServerReads(t *testing.T) {
 	t.Parallel()
 	db := migrated(t, testdb.MongoDB(t))

@@ -11,8 +11,6 @@ import (
 )
 
 // A false alarm would make the replica refuse claims (C20).
-//
-// Rules: D15
 func TestMajority_SlowReadIsNotALostMajority(t *testing.T) {
 	t.Parallel()
 	need.Engine(t, "mongodb")

@@ -16,7 +16,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// Rules: D13
 func TestOpen_URL(t *testing.T) {
 	for url, want := range map[string]string{
 		"mongodb://a:1,b:2/jobs?replicaSet=rs0&w=majority&tls=true": "",
@@ -38,7 +37,6 @@ func TestOpen_URL(t *testing.T) {
 	}
 }
 
-// Rules: D23
 func TestOpen_ServersThatAreRefused(t *testing.T) {
 	for want, response := range map[string]bson.D{
 		"FerretDB":          doc("ferretdb", doc("version", "v2.0.0")),
@@ -88,7 +86,6 @@ func withParameter(url, parameter string) string {
 	return url + "?" + parameter
 }
 
-// Rules: D7
 func TestOpen_OtherBuildIsRefused(t *testing.T) {
 	t.Parallel()
 	cfg := Config{URL: testdb.MongoDB(t), Migrate: true}
@@ -122,7 +119,7 @@ func TestOpen_OtherBuildIsRefused(t *testing.T) {
 	}
 }
 
-// Rules: D7, D9, D21, I5
+// Rules: D9
 func TestOpen_Startup(t *testing.T) {
 	t.Parallel()
 	url := testdb.MongoDB(t)

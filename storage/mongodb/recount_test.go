@@ -16,12 +16,12 @@ func TestRecount(t *testing.T) { //nolint:tparallel // migrate and doctor examin
 	t.Parallel()
 	db := newDatabase(t)
 	for name, test := range map[string]func(*testing.T, *database, testQueue, *hook){
-		"D7_current_database_is_not_locked":    migrateBehindLock,
-		"D21_wrong_counters_are_found":         wrongCounters,
-		"D7_queue_serves_while_it_is_counted":  recountUnderTraffic,
-		"D7_correction_is_applied_once":        concurrentRecounts,
-		"D21_skipped_expired_message_is_right": skippedExpiredMessage,
-		"D21_wrong_batch_records_are_found":    wrongBatches,
+		"current_database_is_not_locked":   migrateBehindLock,
+		"wrong_counters_are_found":         wrongCounters,
+		"queue_serves_while_it_is_counted": recountUnderTraffic,
+		"correction_is_applied_once":       concurrentRecounts,
+		"skipped_expired_message_is_right": skippedExpiredMessage,
+		"wrong_batch_records_are_found":    wrongBatches,
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := new(hook)

@@ -85,8 +85,6 @@ func TestCheck_ForcedDelayedDurability(t *testing.T) {
 }
 
 // Azure SQL Database has no sys.dm_hadr_database_replica_states, whereas a managed instance does.
-//
-// Rules: D21
 func TestCheck_ReplicationCheckDependsOnEdition(t *testing.T) {
 	for edition, want := range map[int]storage.Severity{
 		goodServer.edition: storage.SeverityOK, editionAzureManaged: storage.SeverityOK, editionAzureDatabase: storage.SeveritySkipped,
@@ -149,7 +147,6 @@ func TestCheck_BabelfishIsRefused(t *testing.T) {
 	require.Regexp(t, want, found[0].Problem)
 }
 
-// Rules: D7
 func TestCheck_OpenRefusesOtherSchemas(t *testing.T) {
 	for want, d := range map[string]*database{
 		"no QueueBox schema":        {},

@@ -90,7 +90,6 @@ func TestEntraID_VerifiesCertificateByDefault(t *testing.T) {
 	require.False(t, target.config.TLSConfig.InsecureSkipVerify)
 }
 
-// Rules: D25
 func TestConnector_ConnectsWithTheCurrentCredentials(t *testing.T) {
 	var user, current atomic.Value
 	s := faketds.Start(t, withStartupChecks(func(r faketds.Request) faketds.Response {

@@ -10,7 +10,6 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// Rules: I5
 func TestCounters_OpenRepairsCountersOrNamesTheStatement(t *testing.T) {
 	const repair = "DBCC CHECKIDENT ('queuebox.incoming', RESEED);"
 	for _, allowed := range []bool{true, false} {

@@ -68,8 +68,6 @@ func TestDirtyReads_AreDocumented(t *testing.T) {
 }
 
 // A read that skips a moving row must not be followed by a snapshot that lacks the row too.
-//
-// Rules: M1
 func TestDirtyReads_MovingMessageIsNotMissed(t *testing.T) {
 	require.Contains(t, readFile(t, "key_position").tree.tables()[0].hints, "READCOMMITTEDLOCK",
 		"the lookup by key follows incoming_by_queue, which skips")

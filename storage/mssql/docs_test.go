@@ -12,7 +12,7 @@ import (
 // Every documentation block marked <!-- tsql --> must parse as T-SQL.
 func TestDocumentedTSQLParses(t *testing.T) {
 	var kinds []string
-	for _, page := range []string{"reference/sqlserver.md", "reference/sql.md", "guides/recovery-sqlserver.md"} {
+	for _, page := range []string{"reference/sqlserver.md", "reference/sql.md"} {
 		text, err := os.ReadFile("../../docs/" + page)
 		require.NoError(t, err)
 		for _, m := range tsqlBlock.FindAllStringSubmatch(string(text), -1) {

@@ -13,7 +13,6 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql"
 )
 
-// Rules: D21
 func TestDoctor_DiagnosisAndDryRunParse(t *testing.T) {
 	queries, batches := mssql.DiagnosisSQL(t)
 	require.Contains(t, strings.Join(queries, ""), "dead_retention_us", "the last maintenance query must run")
@@ -25,8 +24,6 @@ func TestDoctor_DiagnosisAndDryRunParse(t *testing.T) {
 }
 
 // The counter check builds its repairs with CONCAT, so the test above sees them only as strings.
-//
-// Rules: I5
 func TestDoctor_CounterRepairsParse(t *testing.T) {
 	text := sqlfile.Check(os.DirFS("."), "counters")
 	calls := regexp.MustCompile(`(?s)CONCAT\(\s*N'(.*?;)'\)`).FindAllStringSubmatch(text, -1)

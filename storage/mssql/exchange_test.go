@@ -269,7 +269,7 @@ const (
 	declaredTaken = "claim_read: @list nvarchar(max)"
 )
 
-// Claim first checks for ready messages outside a transaction (C11). If there are any, it begins a
+// Claim first checks for ready messages outside a transaction. If there are any, it begins a
 // transaction and takes the lock that serializes the queue's claims (C1).
 func TestClaim_OnTheWire(t *testing.T) {
 	store, x := openScripted(t, claimResponses())
@@ -415,7 +415,7 @@ func TestLists_SendEmptyBytesAsNull(t *testing.T) {
 }
 
 // An autocommit INSERT is handled like a commit. A lost response means an unknown outcome (D8), and
-// a deadlock is retried (D2).
+// a deadlock is retried.
 func TestEnqueue_AutocommitErrors(t *testing.T) {
 	responses := map[string]func(r faketds.Request) faketds.Response{
 		"enqueue_queues": always(rows([]string{"now", "queue_id", "max_attempts", "default_group"}, []any{fakeNow, int64(7), int32(3), false})),
@@ -462,7 +462,7 @@ func TestEnqueue_AutocommitErrors(t *testing.T) {
 
 const declaredList = ": @list nvarchar(max)"
 
-// Enqueue locks ordering keys first, then idempotency keys, then messages (D12). It sends both
+// Enqueue locks ordering keys first, then idempotency keys, then messages. It sends both
 // kinds of key as base64-encoded bytes.
 func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 	made := false
@@ -653,8 +653,6 @@ func TestExchange_RefundOnTheWire(t *testing.T) {
 
 // The lock timeout is shorter than the interval of SQL Server's deadlock monitor, so a deadlock can
 // end as a timeout. The store rolls back and leaves the retry to its caller, as documented.
-//
-// Rules: D2
 func TestExchange_DeadlockMayEndAsLockTimeout(t *testing.T) {
 	responses := claimResponses()
 	responses["claim_lease"] = always(failing(errLockTimeout, "Lock request time out period exceeded."))

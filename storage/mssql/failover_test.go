@@ -11,7 +11,6 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// Rules: D15
 func TestFailover_ReadyReportsReadOnlyAndConnectionLimit(t *testing.T) {
 	var readOnly, full atomic.Bool
 	s := faketds.Start(t, func(r faketds.Request) faketds.Response {
@@ -35,7 +34,6 @@ func TestFailover_ReadyReportsReadOnlyAndConnectionLimit(t *testing.T) {
 	require.NoError(t, store.Ready(t.Context()))
 }
 
-// Rules: D15
 func TestFailover_MissingSecondaryFailsReadinessAndDoctor(t *testing.T) {
 	const setting = "REQUIRED_SYNCHRONIZED_SECONDARIES_TO_COMMIT"
 	var missing atomic.Bool

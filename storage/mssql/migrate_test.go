@@ -128,7 +128,7 @@ func TestMigrate_NothingToDo(t *testing.T) {
 	require.Equal(t, schemaVersion, to)
 	require.Equal(t, -1, index(sent, "CREATE "))
 	require.NotEqual(t, -1, index(sent, "sp_releaseapplock"))
-	// Calls never write the version table. A read of any other table must not lock rows (D7).
+	// Calls never write the version table. A read of any other table must not lock rows.
 	tables := regexp.MustCompile(`(?:FROM|JOIN) queuebox\.(\w+)( WITH \(NOLOCK\)| WHERE queue_id = 0 AND id = ')?`)
 	for _, r := range sent {
 		for _, use := range tables.FindAllStringSubmatch(r.Text, -1) {
@@ -137,7 +137,6 @@ func TestMigrate_NothingToDo(t *testing.T) {
 	}
 }
 
-// Rules: D7
 func TestMigrate_RestoresProcedure(t *testing.T) {
 	d := &database{schema: 1, ours: 1, others: 14, version: schemaVersion, missing: "procedure enqueue"}
 	_, _, sent, err := d.migrate(t)

@@ -97,8 +97,6 @@ func TestRoundTrips_ErrorAfterKeyedInsert(t *testing.T) {
 
 // An error that ends the batch before its COMMIT, such as a missing column, is followed by error 266.
 // The caller must see the cause.
-//
-// Rules: D7
 func TestRoundTrips_TransactionCountErrorHidesNothing(t *testing.T) {
 	for number, want := range map[int32]error{errNoColumn: storage.ErrSchema, errNoTable: storage.ErrSchema, errLockTimeout: storage.ErrLocked} {
 		response := failing(errTransactionCount, "Transaction count after EXECUTE indicates a mismatch.")

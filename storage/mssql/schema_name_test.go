@@ -10,7 +10,6 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-// Rules: D13
 func TestSchemaName_NoRequestNamesTheDefaultSchema(t *testing.T) {
 	var sent strings.Builder
 	// run calls use with a server whose handler was written for the default schema.

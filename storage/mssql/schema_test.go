@@ -292,9 +292,7 @@ func mysqlSchema(t *testing.T) (columns map[string][]string, indexes map[string]
 	return columns, indexes
 }
 
-// Transactional replication requires a primary key on every table (D17).
-//
-// Rules: D17
+// Transactional replication requires a primary key on every table.
 func TestSchema_EveryTableHasPrimaryKey(t *testing.T) {
 	l, keyed := readSchema(t), map[string]bool{}
 	for _, index := range l.indexes {

@@ -188,8 +188,6 @@ func TestSeek_MembersAreCountedThroughStableIndex(t *testing.T) {
 
 // An open transaction that creates a table locks rows of the catalog. The schema checks must not
 // wait for them, or another application's migration would make QueueBox unready.
-//
-// Rules: D7
 func TestSeek_CatalogReadsDoNotWait(t *testing.T) {
 	file, err := os.ReadFile("checks.sql")
 	require.NoError(t, err)

@@ -60,8 +60,6 @@ func kinds(requests []faketds.Request) (out []faketds.Kind) {
 
 // Every transaction sets its isolation level and every statement repeats its SET options, so
 // neither is lost when the pool resets a session.
-//
-// Rules: D1
 func TestSession_SettingsSurviveSessionReset(t *testing.T) {
 	db, conn, s := connect(t, nil)
 	for n := range 3 {

@@ -86,8 +86,6 @@ func TestStore_UpdateOnTheWire(t *testing.T) {
 }
 
 // A deadlock victim is retried in a new transaction, a limited number of times.
-//
-// Rules: D2
 func TestStore_DeadlockIsRetried(t *testing.T) {
 	victim := failing(errDeadlock, "Transaction (Process ID 51) was deadlocked on lock resources with another process.")
 	store, s := open(t, firstN(2, isPause, victim))

@@ -118,7 +118,6 @@ func TestTLS_FailuresNameTheCause(t *testing.T) {
 	requireCause(faketds.Start(t, nil), "encrypt=true", "server does not support encryption")
 }
 
-// Rules: D25
 func TestTLS_ConnectsWithTheCurrentCertificateFile(t *testing.T) {
 	ca := testcert.NewCA(t)
 	issued := ca.Issue(t, "database.example")

@@ -9,7 +9,7 @@ package mssql_test
 var wants = map[string]want{
 	"now": {kinds: "SELECT", result: rows},
 
-	// Queue diagnosis (M5, M6).
+	// Queue diagnosis.
 	"record_put":      {kinds: "DELETE INSERT SELECT", locks: "shared_record UPDLOCK HOLDLOCK ROWLOCK, shared_record", params: "body kind name version", result: change},
 	"record_insert":   {kinds: "INSERT SELECT", locks: "shared_record", params: "body kind name version", result: change},
 	"record_update":   {kinds: "UPDATE SELECT", locks: "shared_record ROWLOCK", params: "body expected kind name version", result: change},
@@ -39,7 +39,7 @@ var wants = map[string]want{
 		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
 	},
 
-	// Ordering keys. A transaction locks a key by locking its ordering_key row (D12). It looks the
+	// Ordering keys. A transaction locks a key by locking its ordering_key row. It looks the
 	// key up without a lock and rechecks it after locking.
 	"key_ids":      {kinds: "SELECT", locks: "ordering_key NOLOCK", params: "list", result: rows},
 	"key_names":    {kinds: "SELECT", locks: "ordering_key NOLOCK", params: "list", result: rows},
@@ -196,7 +196,7 @@ var wants = map[string]want{
 	"replace_set":        {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 	"replace_place":      {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 
-	// Import (M11). The transaction has inserted the rows.
+	// Import. The transaction has inserted the rows.
 	"import_past":      {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 	"import_completed": {kinds: "INSERT SELECT", locks: "ordering_key NOLOCK, message ROWLOCK, completed", params: "list now", result: change},
 

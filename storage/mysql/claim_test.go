@@ -52,8 +52,6 @@ const fromStart = "-9999999999, TIMESTAMP'1970-01-01 00:00:00'"
 
 // A claim reads few rows beyond the messages that it claims. It never scans delayed messages, and
 // only the non-locking claim_poll statement scans past leased messages.
-//
-// Rules: C12
 func TestClaim_ReadsFewRows(t *testing.T) {
 	d := newDatabase(t, false)
 	d.numberedQueues(t, 4)

@@ -41,8 +41,6 @@ func claimOne(t *testing.T, s storage.Store, q storage.Queue, lease time.Duratio
 }
 
 // An application may insert a row, call a procedure, and then use LAST_INSERT_ID() to refer to its row.
-//
-// Rules: D14
 func TestClientTx_ProceduresKeepLastInsertID(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")

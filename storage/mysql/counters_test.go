@@ -10,7 +10,6 @@ import (
 	"github.com/queuebox/queuebox/storage/mysql"
 )
 
-// Rules: I5
 func TestCounters_MessageIDsAreRepaired(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")

@@ -17,8 +17,6 @@ var joinedTable = regexp.MustCompile(`(?i)\b(?:STRAIGHT_JOIN|JOIN)\s+([a-z_]+)\s
 // Locking statements must force an index on every large table they join. When a table is nearly
 // empty the optimizer prefers a scan, which locks or waits for unrelated rows. EXPLAIN cannot rule
 // this out, because statistics keep changing.
-//
-// Rules: C12
 func TestForceIndex_LockingStatementsForceIndexes(t *testing.T) {
 	names, err := mysql.Statements()
 	require.NoError(t, err)

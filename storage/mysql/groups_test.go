@@ -19,7 +19,7 @@ import (
 // The optimizer may materialize an EXISTS subquery or sort for an ORDER BY. Either would make every
 // completion read the group's whole backlog.
 //
-// Rules: G1, C12
+// Rules: G1
 func TestGroups_AdmissionDoesNotReadTheBacklog(t *testing.T) {
 	d := newDatabase(t, false)
 	s := settings()
@@ -60,8 +60,6 @@ func TestGroups_AdmissionDoesNotReadTheBacklog(t *testing.T) {
 }
 
 // A group without a limit admits its whole backlog, which the scan must not count every second.
-//
-// Rules: C12
 func TestGroups_ScanDoesNotCountUnlimitedGroup(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "groups")

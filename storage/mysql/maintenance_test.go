@@ -163,10 +163,7 @@ func TestMaintenance_RetentionDoesNotRescanDeletedRows(t *testing.T) {
 	require.Equal(t, 1, retainAll(t, d.store), "the next search finds the row")
 }
 
-// The search for expired rows reads a few index entries per queue, however many rows are retained
-// (D16).
-//
-// Rules: D16
+// The search for expired rows reads a few index entries per queue, however many rows are retained.
 func TestMaintenance_RetentionSearchSkipsRetainedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	for id := 1; id <= 2; id++ {
@@ -190,10 +187,10 @@ func TestMaintenance_RetentionSearchSkipsRetainedRows(t *testing.T) {
 	}
 }
 
-// A lookup of the first message of a queue or key does not read its backlog (C12, C18). Unlike
+// A lookup of the first message of a queue or key does not read its backlog (C18). Unlike
 // MariaDB, MySQL sorts all rows of a subquery unless ORDER BY starts with the correlated column.
 //
-// Rules: C12, C18
+// Rules: C18
 func TestMaintenance_LookupsDoNotReadTheBacklog(t *testing.T) {
 	d := newDatabase(t, false)
 	d.numberedQueues(t, 3)
@@ -306,9 +303,7 @@ func TestMaintenance_OldSnapshotDoesNotSlowClaims(t *testing.T) {
 }
 
 // The rows of one batched claim share a timestamp. One Maintain call must delete all of them, even
-// if they span many batches (D16).
-//
-// Rules: D16
+// if they span many batches.
 func TestMaintenance_MaintainDeletesCallsWithEqualTimes(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, `INSERT INTO claim_call (queue_id, claim_id, claim_time, worker_id, held)
@@ -317,9 +312,7 @@ func TestMaintenance_MaintainDeletesCallsWithEqualTimes(t *testing.T) {
 	require.Equal(t, []string{"0"}, d.lines(t, "SELECT COUNT(*) FROM claim_call"))
 }
 
-// Row-based replication and sql_require_primary_key need a primary key on every table (D17).
-//
-// Rules: D17
+// Row-based replication and sql_require_primary_key need a primary key on every table.
 func TestMaintenance_EveryTableHasPrimaryKey(t *testing.T) {
 	d := newDatabase(t, false)
 	require.Empty(t, d.lines(t, `SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name NOT IN (

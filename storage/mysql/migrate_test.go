@@ -27,9 +27,7 @@ func emptyDatabase(t testing.TB) *database {
 	return d
 }
 
-// The store checks the schema version both in Open and while it is running (D7).
-//
-// Rules: D7
+// The store checks the schema version both in Open and while it is running.
 func TestMigrate_SchemaVersion(t *testing.T) {
 	d := emptyDatabase(t)
 	_, err := mysql.Open(t.Context(), d.config)
@@ -66,8 +64,6 @@ func TestMigrate_SchemaVersion(t *testing.T) {
 }
 
 // Exactly one of several concurrent migrations applies the schema.
-//
-// Rules: D7
 func TestMigrate_ConcurrentMigrations(t *testing.T) {
 	d := emptyDatabase(t)
 	errs := make(chan error)
@@ -86,8 +82,6 @@ func TestMigrate_ConcurrentMigrations(t *testing.T) {
 }
 
 // DDL does not roll back, so a migration must be able to rerun over a partial schema.
-//
-// Rules: D7
 func TestMigrate_InterruptedMigration(t *testing.T) {
 	d := emptyDatabase(t)
 	_, _, err := mysql.Migrate(t.Context(), d.config)
@@ -124,8 +118,6 @@ func TestMigrate_InterruptedMigration(t *testing.T) {
 
 // Migrating with the CREATE privilege but without INSERT leaves an empty version table. A later
 // migration with enough privileges repairs it.
-//
-// Rules: D7
 func TestMigrate_AfterMissingPrivilege(t *testing.T) {
 	d := emptyDatabase(t)
 	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: createAccount(t, d.url, "GRANT CREATE, SELECT ON @.* TO %")})
@@ -144,8 +136,6 @@ func (d *database) tables(t testing.TB) []string {
 }
 
 // Another program's database is left untouched.
-//
-// Rules: D7
 func TestMigrate_ForeignDatabase(t *testing.T) {
 	d := emptyDatabase(t)
 	d.exec(t, "CREATE TABLE customer (id INT PRIMARY KEY)")

@@ -282,11 +282,9 @@ func TestOrder_RowWaitSurvivesLockHandover(t *testing.T) {
 	}
 }
 
-// Ordering keys are locked in a fixed order, regardless of their order in the request (D12).
+// Ordering keys are locked in a fixed order, regardless of their order in the request.
 // Otherwise these operations would deadlock until they ran out of retries. The test allows a few
 // deadlocks, because InnoDB's uniqueness check on message_head also locks the next index entry.
-//
-// Rules: D12
 func TestOrder_NoDeadlockInAnyOrder(t *testing.T) {
 	const keys, rounds = 40, 20
 	d := newDatabase(t, false)

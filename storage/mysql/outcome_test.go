@@ -76,7 +76,7 @@ func TestOutcome_LostCommitResponseIsUnknown(t *testing.T) {
 	}
 }
 
-// A connection lost before COMMIT proves a rollback, so the transaction is retried (D8, D2).
+// A connection lost before COMMIT proves a rollback, so the transaction is retried (D8).
 //
 // Rules: D8
 func TestOutcome_DisconnectBeforeCommitIsRetried(t *testing.T) {
@@ -207,10 +207,10 @@ func (d *database) tries(t *testing.T) int {
 	return n
 }
 
-// The store must retry only the database errors that are safe to retry (D2). For the others, it
+// The store must retry only the database errors that are safe to retry. For the others, it
 // must return a storage error that shows whether the write could have committed (D8).
 //
-// Rules: D2, D8
+// Rules: D8
 func TestOutcome_Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")
@@ -228,7 +228,7 @@ func TestOutcome_Failures(t *testing.T) {
 			if key != "" {
 				key += strconv.Itoa(number)
 			}
-			require.NoError(t, one(key), "D2: error %d must be retried", number)
+			require.NoError(t, one(key), "error %d must be retried", number)
 			require.Equal(t, 3, d.tries(t))
 			d.failInserts(t, number, 1000)
 			if key != "" {

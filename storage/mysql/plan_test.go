@@ -122,8 +122,6 @@ var allowedScans = map[string]string{
 
 // Every statement must be valid and avoid full scans under each data distribution. Locking
 // statements must avoid them even on nearly empty tables, because a scan locks unrelated rows.
-//
-// Rules: C12
 func TestPlans_OfAllStatements(t *testing.T) {
 	names, err := mysql.Statements()
 	require.NoError(t, err)

@@ -51,9 +51,7 @@ func createAccount(t *testing.T, raw string, statements ...string) string {
 // inDatabase replaces @ with the database name.
 func inDatabase(text, database string) string { return strings.ReplaceAll(text, "@", database) }
 
-// A replica needs only DML privileges if another account runs the migrations (D7).
-//
-// Rules: D7
+// A replica needs only DML privileges if another account runs the migrations.
 func TestRole_LeastPrivilegeRole(t *testing.T) {
 	d := emptyDatabase(t)
 	noDDL := createAccount(t, d.url, grants)

@@ -201,8 +201,6 @@ func TestRoundTrips_LargeStatementsAreSentSeparately_NoRace(t *testing.T) {
 
 // A large first statement is sent separately from START TRANSACTION but must still be part of the
 // transaction.
-//
-// Rules: D1
 func TestRoundTrips_LargeFirstStatementIsTransactional_NoRace(t *testing.T) {
 	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	d := newDatabase(t, false)

@@ -58,9 +58,7 @@ func TestServer_RealServerSettings(t *testing.T) {
 }
 
 // The store works even if the server's default session settings are unsuitable, because it
-// overrides them (D1).
-//
-// Rules: D1
+// overrides them.
 func TestServer_OverridesServerDefaults(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{
@@ -111,9 +109,9 @@ func TestServer_LargestPayload_NoRace(t *testing.T) {
 	require.True(t, bytes.Equal(payload, got.Result))
 }
 
-// A global statement timeout must not interrupt a settlement that is waiting for a lock (D1, S13).
+// A global statement timeout must not interrupt a settlement that is waiting for a lock (S13).
 //
-// Rules: D1, S13
+// Rules: S13
 func TestServer_IgnoresGlobalStatementTimeout(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{})
@@ -142,8 +140,6 @@ func TestServer_IgnoresGlobalStatementTimeout(t *testing.T) {
 }
 
 // A backup blocks commits for as long as it holds its lock, but no standby is missing.
-//
-// Rules: D15
 func TestServer_SlowCommitIsNotAMissingStandby(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{"log_bin": "binlog"}})

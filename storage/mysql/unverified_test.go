@@ -11,8 +11,6 @@ import (
 )
 
 // MariaDB imitates each engine with its option to report another version.
-//
-// Rules: D23
 func TestUnverified_EnginesAreRefused(t *testing.T) {
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{}})

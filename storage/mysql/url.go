@@ -26,7 +26,7 @@ type target struct {
 	oneWriter bool
 	// logins, if not nil, counts the connections opened by the pools that target.pool creates.
 	logins *atomic.Int64
-	// current, if not nil, provides the credentials for each connection of those pools (D25).
+	// current, if not nil, provides the credentials for each connection of those pools.
 	current *core.Reloader[target]
 }
 
@@ -109,7 +109,7 @@ func parseURL(raw string) (target, error) {
 	}
 	c.Timeout = connectTimeout
 	c.ParseTime = true
-	c.ClientFoundRows = true // count matched rows, not changed rows (D10)
+	c.ClientFoundRows = true // count matched rows, not changed rows
 	c.InterpolateParams = true
 	c.MultiStatements = true          // saves round trips within a transaction
 	c.Logger = &driversql.NopLogger{} // the driver also returns the errors that it logs

@@ -55,10 +55,8 @@ func (p *planner) costs(t *testing.T, calls map[string][]string) map[string]int 
 	return out
 }
 
-// Statements that read finished messages must stay cheap as history grows (D16). After a year, they
+// Statements that read finished messages must stay cheap as history grows. After a year, they
 // may use at most 1.5 times the locks, buffers and session memory that they used on the first day.
-//
-// Rules: D16
 func TestAging_YearOfHistory(t *testing.T) {
 	const day = 24 * time.Hour
 	// On a shared server, other tests' transactions could keep VACUUM from removing deleted rows.
@@ -108,9 +106,7 @@ func TestAging_YearOfHistory(t *testing.T) {
 	}
 }
 
-// One Maintain call deletes all old claim replay records, however many there are (D16).
-//
-// Rules: D16
+// One Maintain call deletes all old claim replay records, however many there are.
 func TestAging_MaintainKeepsUp(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, `INSERT INTO queuebox.claim_call (queue_id, claim_id, claim_time, worker_id, positions, tokens)

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage/postgres"
 )
 
-// Claims stay correct when claim_ready is tried first but does not apply (C9, C12, C13).
+// Claims stay correct when claim_ready is tried first but does not apply (C9, C13).
 //
 // Rules: C9
 func TestClaimReady_FastClaimFallsBack(t *testing.T) {

@@ -62,8 +62,6 @@ func TestClaimUndo_PartialFailureReportsItsClaims(t *testing.T) {
 }
 
 // A worker can repeat a claim id at will, so a replay must not take a reserved connection.
-//
-// Rules: A15
 func TestClaimUndo_ReplayPassesTheGate(t *testing.T) {
 	s := newDatabase(t, false).store
 	q := queue(t, s, "replayed")

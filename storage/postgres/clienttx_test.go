@@ -112,7 +112,7 @@ func statement(t *testing.T, s storage.Store, q storage.Queue, name string) stri
 func literal(s string) string { return "'" + s + "'" }
 
 // Client transaction statements use index lookups under both the store's and the default planner
-// settings, and the server's scans skip processed rows (C12, E12).
+// settings, and the server's scans skip processed rows (E12).
 //
 // Rules: E12
 func TestClientTx_Plans(t *testing.T) {

@@ -93,7 +93,7 @@ func TestCost_StatementsPerOperation(t *testing.T) {
 	n, _ = c.measure(t, func() { settle(t, s, completions(claimed)...) })
 	require.Equal(t, 1, n, "one complete")
 
-	// C11: an empty claim writes nothing. Remove the dead rows first, because any read may prune
+	// An empty claim writes nothing. Remove the dead rows first, because any read may prune
 	// them and write WAL. When that happens depends on other transactions on the server.
 	d.exec(t, "TRUNCATE queuebox.message")
 	n, wal = c.measure(t, func() { require.Empty(t, claim(t, s, q.ID, 10, time.Minute)) })
@@ -154,9 +154,7 @@ func TestCost_ClaimsAndRenewalsStayHOT(t *testing.T) {
 	require.Greater(t, renewals, 0.9)
 }
 
-// An empty claim must not be assigned a transaction id (C11).
-//
-// Rules: C11
+// An empty claim must not be assigned a transaction id.
 func TestCost_EmptyClaimHasNoTransactionID(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "nothing")
@@ -229,7 +227,6 @@ func TestCost_BatchedStatementsAreLinear(t *testing.T) {
 	check("complete_ordered", ids, positions, tokens, "true")
 }
 
-// Rules: D18
 func TestCost_ReadyRunsOneStatement(t *testing.T) {
 	d := newDatabase(t, false)
 	n, _ := newCounter(t, d).measure(t, func() { require.NoError(t, d.store.Ready(t.Context())) })
@@ -237,8 +234,6 @@ func TestCost_ReadyRunsOneStatement(t *testing.T) {
 }
 
 // The sweep's one statement tells whether SweepKeys, Ingest and ApplyMarks have anything to read.
-//
-// Rules: D18
 func TestCost_SweepReportsOtherJobsWithoutWork(t *testing.T) {
 	d := newDatabase(t, false)
 	c := newCounter(t, d)

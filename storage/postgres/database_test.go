@@ -116,9 +116,7 @@ func runSmokeTest(t *testing.T, s storage.Store, name string) int {
 	return swept.Removed
 }
 
-// The store works regardless of the role's default settings (D1, C5).
-//
-// Rules: D1
+// The store works regardless of the role's default settings (C5).
 func TestDatabase_RoleDefaultsDoNotMatter(t *testing.T) {
 	d := newDatabase(t, false)
 	u := d.role(t, grants+`
@@ -169,9 +167,7 @@ func TestDatabase_LeastPrivilegeRole(t *testing.T) {
 	require.Equal(t, 4, retainAll(t, s).Deleted)
 }
 
-// The schema version is checked at Open and while running (D7).
-//
-// Rules: D7
+// The schema version is checked at Open and while running.
 func TestDatabase_SchemaVersion(t *testing.T) {
 	u := testdb.Postgres(t)
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: u})

@@ -19,8 +19,6 @@ import (
 
 // Concurrent enqueues must not deadlock on a mix of existing ordering keys, new keys and keys that
 // another enqueue is creating.
-//
-// Rules: D12
 func TestDeadlock_NoDeadlockOnKeyCreation(t *testing.T) {
 	const servers, rounds, keys, batch = 6, 40, 60, 25
 	d := newDatabase(t, false)
@@ -64,8 +62,6 @@ func TestDeadlock_NoDeadlockOnKeyCreation(t *testing.T) {
 }
 
 // Two replicas must not deadlock while they create, use and delete the same ordering keys.
-//
-// Rules: D12
 func TestDeadlock_NoDeadlockUnderMixedLoad(t *testing.T) {
 	const rounds = 100
 	d := newDatabase(t, false)

@@ -89,9 +89,7 @@ func TestErrors_MissingSchemaDiffersFromWrongVersion(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrSchema)
 }
 
-// A notification outage is logged when it starts and ends, with retries at debug level (W5).
-//
-// Rules: W5
+// A notification outage is logged when it starts and ends, with retries at debug level.
 func TestErrors_NotificationOutageLogging(t *testing.T) {
 	d := newDatabase(t, false)
 	u, err := url.Parse(d.url)

@@ -12,9 +12,9 @@ import (
 
 func inGroup(_ int, m *storage.NewMessage) { m.GroupKey = "tenant" }
 
-// Completing a member reads no other admitted member, and does not write the group's row (C12, G1).
+// Completing a member reads no other admitted member, and does not write the group's row (G1).
 //
-// Rules: C12, G1
+// Rules: G1
 func TestGroups_MemberCostDoesNotGrowWithLimit(t *testing.T) {
 	const samples = 20
 	cost := func(limit int32) float64 {
@@ -44,10 +44,7 @@ func TestGroups_MemberCostDoesNotGrowWithLimit(t *testing.T) {
 	require.LessOrEqual(t, large, 1.5*small)
 }
 
-// Each scan of members or callbacks keeps to its own index, even if the planner expects no rows
-// (C12).
-//
-// Rules: C12
+// Each scan of members or callbacks keeps to its own index, even if the planner expects no rows.
 func TestGroups_MemberScansUseTheirIndexes(t *testing.T) {
 	d := newDatabase(t, false)
 	d.fill(t, queue(t, d.store, "drained").ID, 2000, pendingShape)
@@ -142,9 +139,7 @@ func TestGroups_MemberFollowsMessageWithoutGroup(t *testing.T) {
 }
 
 // Every enqueue here changes a count. A long-running transaction keeps its earlier values, which
-// later enqueues must not read (C12).
-//
-// Rules: C12
+// later enqueues must not read.
 func TestGroups_OldSnapshotDoesNotSlowCounts(t *testing.T) {
 	const samples = 200
 	for name, kind := range map[string]func(storage.Queue, *storage.NewMessage){
@@ -204,9 +199,7 @@ func TestGroups_NewMemberBeforeTheScanBoundIsAdmitted(t *testing.T) {
 	require.Len(t, claim(t, d.store, q.ID, 10, time.Minute), 2)
 }
 
-// The tables of groups and batches are often tiny when a statement is planned, and grow later (C12).
-//
-// Rules: C12
+// The tables of groups and batches are often tiny when a statement is planned, and grow later.
 func TestGroups_CountsAreLookedUpInTinyTables(t *testing.T) {
 	d := newDatabase(t, false)
 	q := d.limitedQueue(t, 1)

@@ -38,9 +38,7 @@ func (d *database) allBlocks(t *testing.T) float64 {
 }
 
 // A long-running transaction keeps the index entries of finished messages. Claims and completions
-// must not read more as those accumulate for a key or a group (C12).
-//
-// Rules: C12
+// must not read more as those accumulate for a key or a group.
 func TestKeyBound_OldSnapshotDoesNotSlowKeyedMessages(t *testing.T) {
 	const completed, samples = 6000, 64
 	for name, kind := range keyKinds() {

@@ -29,7 +29,7 @@ func usageArgs(queueID int64) []string {
 	return []string{"0", "1000", "true", "NULL", "5", "'{1,2,3,4,5}'", fmt.Sprint(queueID)}
 }
 
-// The statements for queues with an in-flight or rate limit use index lookups (C12).
+// The statements for queues with an in-flight or rate limit use index lookups.
 //
 // Rules: L1
 func TestLimit_PlansArePinned(t *testing.T) {

@@ -100,9 +100,7 @@ func TestListen_NotificationsReachOtherReplica(t *testing.T) {
 	require.EqualValues(t, 9, await(t, l.wakes, "9"))
 }
 
-// The listener detects a half-open connection (W5).
-//
-// Rules: W5
+// The listener detects a half-open connection.
 func TestListen_HalfOpenListenerReconnects(t *testing.T) {
 	d := newDatabase(t, false)
 	s, p := openProxied(t, d)

@@ -16,7 +16,6 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Rules: W5
 func TestListenTimeout_HalfOpenListenerFailsWithinOneSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()

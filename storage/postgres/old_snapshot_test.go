@@ -66,9 +66,9 @@ func (d *database) blocks(t *testing.T, part string) (blocks float64) {
 const resetStats = "SELECT pg_stat_statements_reset(0, (SELECT oid FROM pg_database WHERE datname = current_database()), 0)"
 
 // A long-running transaction keeps deleted messages in the indexes. The cost of a sweep must not
-// grow with their number, and a message that it misses for that reason waits 30 seconds (C12, C18).
+// grow with their number, and a message that it misses for that reason waits 30 seconds (C18).
 //
-// Rules: C12, C18
+// Rules: C18
 func TestOldSnapshot_DoesNotSlowSweep(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)
@@ -98,9 +98,9 @@ func TestOldSnapshot_DoesNotSlowSweep(t *testing.T) {
 }
 
 // A long-running transaction keeps deleted messages in the indexes. SweepKeys, enqueues and
-// settlements must not slow down as those messages accumulate for an ordering key (C12, O9).
+// settlements must not slow down as those messages accumulate for an ordering key (O9).
 //
-// Rules: C12, O9
+// Rules: O9
 func TestOldSnapshot_DoesNotSlowKeys(t *testing.T) {
 	d := newDatabase(t, false)
 	newCounter(t, d)

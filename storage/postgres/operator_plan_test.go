@@ -9,9 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// CheckClaims, Explain and Revoke use index lookups regardless of table statistics (C12).
-//
-// Rules: C12
+// CheckClaims, Explain and Revoke use index lookups regardless of table statistics.
 func TestOperatorPlan_OperatorsPlansArePinned(t *testing.T) {
 	const rows = 5000
 	d := newDatabase(t, false)
@@ -48,7 +46,7 @@ func TestOperatorPlan_OperatorsPlansArePinned(t *testing.T) {
 					require.LessOrEqual(t, plan.buffers(), 100, "explain")
 				}
 			}
-			// SampleQueue must read only the requested number of rows (M6).
+			// SampleQueue must read only the requested number of rows.
 			for name, args := range map[string][]string{"sample_ready": {"0", "10"}, "sample_delayed": {"10"}, "sample_keys": {"10"}} {
 				plan := p.explain(t, name, append([]string{fmt.Sprint(q.ID)}, args...)...)
 				requireIndexPlan(t, name, plan)

@@ -39,9 +39,7 @@ func serial(n int) string {
 }
 
 // Statements that run while an ordering key is locked stay cheap for a key with 200,000 messages,
-// regardless of table statistics (C12, O8).
-//
-// Rules: C12
+// regardless of table statistics.
 func TestOrderPlan_OrderedPlansArePinned(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	const followers, batch = 200000, 50
@@ -148,16 +146,14 @@ func TestOrderPlan_OrderedPlansArePinned(t *testing.T) {
 					payload_bytes, wire_bytes, state, action, dead_reason, content_type, payload)
 				SELECT queue_id, 1, now(), now(), now(), 0, 1, 1, 0, 0, 4, 0, 3, '', '' FROM queuebox.queue`)
 			check("promote", 1, 20)
-			// A claim does not scan the parked messages (O8).
+			// A claim does not scan the parked messages.
 			d.exec(t, "UPDATE queuebox.message SET state = 0, lease_end = NULL, token = NULL WHERE stage = 0")
 			check("claim", 1, 10, claimArgs(q.ID, 1)...)
 		})
 	}
 }
 
-// An ordering key with 200,000 messages does not slow down other keys (O8).
-//
-// Rules: O8
+// An ordering key with 200,000 messages does not slow down other keys.
 func TestOrderPlan_LargeKeyDoesNotSlowOthers(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)

@@ -345,9 +345,7 @@ func TestOrderRace_RowWaitSurvivesLockHandover(t *testing.T) {
 	}
 }
 
-// Ordering keys are locked in a fixed order regardless of request order (D12).
-//
-// Rules: D12
+// Ordering keys are locked in a fixed order regardless of request order.
 func TestOrderRace_NoDeadlockInAnyOrder(t *testing.T) {
 	const keys, rounds = 40, 40
 	d := newDatabase(t, false)

@@ -9,7 +9,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Rules: D8, D22
+// Rules: D8
 func TestPanic_FullWALDoesNotProveRollback(t *testing.T) {
 	err := classify("enqueue", &pgconn.PgError{SeverityUnlocalized: "PANIC", Code: codeDiskFull}, true)
 	require.ErrorIs(t, err, storage.ErrOutcomeUnknown)

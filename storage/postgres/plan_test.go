@@ -173,9 +173,7 @@ func (d *database) heldClaimArgs(t testing.TB, queueID int64, n int) (ids, posit
 	return repeat(n, fmt.Sprint(queueID)), "'{" + p + "}'", "'{" + k + "}'"
 }
 
-// Hot-path plans do not depend on table statistics (C12).
-//
-// Rules: C12
+// Hot-path plans do not depend on table statistics.
 func TestPlans_ArePinned(t *testing.T) {
 	const rows, batch = 20000, 100
 	d := newDatabase(t, false)
@@ -286,9 +284,7 @@ func TestPlans_ArePinned(t *testing.T) {
 	}
 }
 
-// The cost of a claim does not grow with the number of delayed or leased messages (C12).
-//
-// Rules: C12
+// The cost of a claim does not grow with the number of delayed or leased messages.
 func TestPlan_ClaimCost(t *testing.T) {
 	need.Slow(t, "fills large tables")
 	d := newDatabase(t, false)
@@ -327,9 +323,7 @@ func TestPlan_ClaimCost(t *testing.T) {
 }
 
 // A claim among many due messages reads neither those that it leaves, nor the future messages of a
-// higher priority, nor the dead index entries before its cursor (C9, C12).
-//
-// Rules: C12
+// higher priority, nor the dead index entries before its cursor (C9).
 func TestPlan_ClaimAmongDueMessagesReadsFewEntries(t *testing.T) {
 	const rows = 5000
 	d := newDatabase(t, false)
@@ -358,8 +352,6 @@ func TestPlan_ClaimAmongDueMessagesReadsFewEntries(t *testing.T) {
 
 // An old snapshot can leave a drained queue with large indexes and statistics that report no rows.
 // The planner then estimates that it is cheaper to sort the whole queue than to use message_ready.
-//
-// Rules: C12
 func TestPlans_SurviveAnalyzeOfDrainedQueue(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "drained")
@@ -382,8 +374,6 @@ func TestPlans_SurviveAnalyzeOfDrainedQueue(t *testing.T) {
 
 // After VACUUM of a drained table, the planner expects no rows even if a backlog builds up.
 // Statements must still look up each message instead of scanning the table.
-//
-// Rules: C12
 func TestPlan_LookupsSurviveVacuumOfDrainedQueue(t *testing.T) {
 	d := newDatabase(t, false)
 	d.fill(t, queue(t, d.store, "drained").ID, 20000, pendingShape)

@@ -47,8 +47,6 @@ func sessionState(t *testing.T, pooler string) []string {
 }
 
 // The pooler has a single database session, so its other clients see any state that the store leaves.
-//
-// Rules: D14
 func TestPooler_SessionStaysClean(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, `DO $$ BEGIN
@@ -75,8 +73,6 @@ func TestPooler_SessionStaysClean(t *testing.T) {
 
 // The store uses prepared statements on direct connections. It must stop when a pooler takes over
 // the database's address.
-//
-// Rules: D14
 func TestPooler_AppearsWhileRunning(t *testing.T) {
 	d := newDatabase(t, false)
 	pooler := dbserver.StartPgBouncer(t, d.url, dbserver.Options{Settings: map[string]string{"default_pool_size": "1"}})
@@ -92,7 +88,6 @@ func TestPooler_AppearsWhileRunning(t *testing.T) {
 	require.Empty(t, sessionState(t, pooler.URL()))
 }
 
-// Rules: D14
 func TestPooler_SessionPoolerCarriesNotificationsOnRequest(t *testing.T) {
 	s := open(t, postgres.Config{URL: pgbouncer(t, newDatabase(t, false), "session", "20") + "&pooler=session"})
 	l := listen(t, s)
@@ -102,8 +97,6 @@ func TestPooler_SessionPoolerCarriesNotificationsOnRequest(t *testing.T) {
 }
 
 // Calls share the open connections if the pooler allows fewer than the store would open.
-//
-// Rules: D15
 func TestPooler_Limits(t *testing.T) {
 	d := newDatabase(t, false)
 	for name, settings := range map[string]map[string]string{
@@ -189,7 +182,6 @@ func TestPooler_ConformancePgBouncer(t *testing.T) {
 	})
 }
 
-// Rules: D21
 func TestPooler_DoctorFindsListenURLOfAnotherDatabase(t *testing.T) {
 	d, other := newDatabase(t, false), newDatabase(t, false)
 	for listenURL, want := range map[string]storage.Severity{d.url: storage.SeverityOK, other.url: storage.SeverityFault} {

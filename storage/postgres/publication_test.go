@@ -14,9 +14,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
 )
 
-// All writes work under a publication of all tables, and a subscriber can apply them (D17).
-//
-// Rules: D17
+// All writes work under a publication of all tables, and a subscriber can apply them.
 func TestPublication_LogicalReplication(t *testing.T) {
 	pg := dbserver.StartPostgres(t, dbserver.Options{Settings: map[string]string{"wal_level": "logical"}})
 	d, subscriber := &database{url: pg.CreateDatabase("publisher")}, &database{url: pg.CreateDatabase("subscriber")}

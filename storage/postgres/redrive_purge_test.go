@@ -30,9 +30,7 @@ func (d *database) finishAll(t testing.TB, queueID int64, table string) {
 }
 
 // Redrive and purge use index lookups and read a bounded number of database buffers, regardless of
-// table statistics (C12, D6).
-//
-// Rules: C12
+// table statistics (D6).
 func TestRedrive_AndPurgePlans(t *testing.T) {
 	const rows, batch = 20000, 100
 	for _, at := range []string{"empty", "full"} {
@@ -96,9 +94,7 @@ func TestRedrive_AndPurgePlans(t *testing.T) {
 	}
 }
 
-// Redrive and purge skip the messages of a locked ordering key and process the rest (D12).
-//
-// Rules: D12
+// Redrive and purge skip the messages of a locked ordering key and process the rest.
 func TestRedrive_AndPurgeSkipLockedKey(t *testing.T) {
 	ctx := t.Context()
 	d := newDatabase(t, false)

@@ -55,7 +55,6 @@ func (d *database) counterFaults(t *testing.T) (n int) {
 	return n
 }
 
-// Rules: I5
 func TestRestore_SequencesAreRepaired(t *testing.T) {
 	d := newDatabase(t, false)
 	limits := settings()
@@ -101,8 +100,6 @@ func TestRestore_SequencesAreRepaired(t *testing.T) {
 
 // A replica that reconnects to a copy of its database must check the sequences before it writes,
 // even if Ready is never called.
-//
-// Rules: I5
 func TestRestore_NewConnectionIsChecked(t *testing.T) {
 	d := newDatabase(t, false)
 	forwarder, url := proxy.ForURL(t, d.url)
@@ -116,7 +113,6 @@ func TestRestore_NewConnectionIsChecked(t *testing.T) {
 	require.Greater(t, enqueue(t, s, q.ID, 1)[0].Ref.Position, last.Position)
 }
 
-// Rules: I6
 func TestRestore_IncomingRowsFromAnotherCluster(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "q")
@@ -131,7 +127,7 @@ func TestRestore_IncomingRowsFromAnotherCluster(t *testing.T) {
 
 // The store stays open and never calls Ready, so nothing tells it about the restore.
 //
-// Rules: I4, I6, I7
+// Rules: I4
 func TestRestore_UnderRunningStore(t *testing.T) {
 	server := dbserver.StartPostgres(t, dbserver.Options{Settings: map[string]string{"fsync": "off"}})
 	d := &database{url: server.CreateDatabase("app")}

@@ -38,9 +38,9 @@ func (d *database) tries(t *testing.T) int {
 }
 
 // The store retries a transaction only for SQLSTATE codes that make a retry safe, and maps each
-// code to the right storage error (D2, D8).
+// code to the right storage error (D8).
 //
-// Rules: D2, D8
+// Rules: D8
 func TestRetry_Failures(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "failures")
@@ -63,7 +63,7 @@ func TestRetry_Failures(t *testing.T) {
 					if key != "" {
 						key += code
 					}
-					require.NoError(t, one(key), "D2: %s must be retried", code)
+					require.NoError(t, one(key), "%s must be retried", code)
 					require.Equal(t, 3, d.tries(t))
 					d.failInserts(t, code, 1000)
 					require.ErrorIs(t, one(key+"x"), storage.ErrUnavailable, code)

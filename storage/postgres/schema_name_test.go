@@ -15,8 +15,6 @@ import (
 
 // The database has no schema named queuebox, and the test holds that schema's advisory locks. A
 // statement with a hard-coded schema name or lock key therefore fails.
-//
-// Rules: D13
 func TestSchemaName_SchemasAreIndependent(t *testing.T) {
 	ctx := t.Context()
 	d := &database{url: testdb.Postgres(t)}

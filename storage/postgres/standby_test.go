@@ -60,8 +60,6 @@ func TestStandby_RetryWaitsForStandby(t *testing.T) {
 
 // A slow statement that is caught in its commit does not prove that the standby is silent. Here only
 // one session waits, because it alone needs the standby to replay its commit.
-//
-// Rules: D15
 func TestStandby_OneWaitingCommitLeavesTheStoreReady(t *testing.T) {
 	pg := dbserver.StartPostgres(t, dbserver.Options{})
 	s := open(t, postgres.Config{URL: pg.URL("postgres"), Migrate: true})

@@ -9,9 +9,7 @@ import (
 )
 
 // A late cancel request can hit the next statement on the connection. The store retries that
-// statement transparently (D2, C10).
-//
-// Rules: D2
+// statement transparently (C10).
 func TestStrayCancel_IsRetriedOnce(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "stray")

@@ -79,7 +79,6 @@ func requireRefused(t *testing.T, c postgres.Config, problem string) {
 	require.Contains(t, faults[0].Remedy, "docs/guides/scaling.md")
 }
 
-// Rules: D23
 func TestUnverified_EnginesAreRefused(t *testing.T) {
 	database := testdb.Postgres(t)
 	for engine, parameter := range map[string]pgproto3.ParameterStatus{
@@ -97,7 +96,6 @@ func TestUnverified_EnginesAreRefused(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNoSchema, "a refused migration must create nothing")
 }
 
-// Rules: D23
 func TestUnverified_CitusIsRefusedOnlyForDistributedTables(t *testing.T) {
 	d := newDatabase(t, false)
 	d.exec(t, `CREATE TABLE public.pg_dist_partition (logicalrelid regclass);

@@ -65,7 +65,6 @@ func problems(t *testing.T, cfg sqlite.Config) map[string]string {
 	return found
 }
 
-// Rules: D7
 func TestApplication_SchemaJoinsAnApplicationsFile(t *testing.T) {
 	for name, tt := range map[string]struct {
 		autoVacuum string
@@ -126,7 +125,6 @@ func TestApplication_SchemaJoinsAnApplicationsFile(t *testing.T) {
 	}
 }
 
-// Rules: D7
 func TestApplication_NameCollisionChangesNothing(t *testing.T) {
 	for want, statements := range map[string]string{
 		"table Message":          "CREATE TABLE Message (id)",

@@ -9,7 +9,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Rules: I5
 func TestCounters_MessageSequenceIsRepaired(t *testing.T) {
 	cfg := Config{Path: filepath.Join(t.TempDir(), "q.db")}
 	s, err := Open(t.Context(), cfg)

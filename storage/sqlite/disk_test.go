@@ -120,7 +120,6 @@ func (d *smallDisk) finding(t *testing.T) storage.Finding {
 	return found[slices.IndexFunc(found, func(f storage.Finding) bool { return f.Check == "disk" })]
 }
 
-// Rules: D22
 func TestDisk_EnqueueLeavesRoomForBacklog(t *testing.T) {
 	for name, c := range map[string]struct {
 		volume      func(*testing.T) Config
@@ -158,7 +157,6 @@ func TestDisk_EnqueueLeavesRoomForBacklog(t *testing.T) {
 	}
 }
 
-// Rules: D22
 func TestDisk_AnotherProgramFillsVolume(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
@@ -205,8 +203,6 @@ func TestDisk_AnotherProgramFillsVolume(t *testing.T) {
 
 // The documentation says how to move a database off a full volume. That procedure must not lose
 // commits that are only in the WAL.
-//
-// Rules: D22
 func TestDisk_MoveFromFullVolume(t *testing.T) {
 	cfg := mountedVolume(t)
 	d := openSmallDisk(t, cfg)
@@ -221,8 +217,6 @@ func TestDisk_MoveFromFullVolume(t *testing.T) {
 }
 
 // A page limit makes SQLite report a full disk without a special file system.
-//
-// Rules: D22
 func TestDisk_FullDiskReleasesReserve(t *testing.T) {
 	d := openSmallDisk(t, simulatedVolume(t))
 	require.NoError(t, d.enqueue(t, 1, 1))
@@ -241,8 +235,6 @@ func TestDisk_FullDiskReleasesReserve(t *testing.T) {
 }
 
 // Doctor warns if auto_vacuum is off, and its remedy clears the warning.
-//
-// Rules: D22
 func TestDisk_DoctorEnablesShrinking(t *testing.T) {
 	d := openSmallDisk(t, simulatedVolume(t))
 	db := openDB(t, d.Store, false)

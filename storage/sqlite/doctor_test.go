@@ -11,7 +11,6 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-// Rules: D21
 func TestDoctor_MessagesThatNoServerReads(t *testing.T) {
 	const (
 		commit = "INSERT INTO incoming (queue, payload) VALUES ('q', x'31');"

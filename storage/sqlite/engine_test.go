@@ -111,8 +111,6 @@ func TestEngine_CompletionsShareACommit(t *testing.T) {
 
 // A transaction that finds a conflict, such as a lease that ends between two of its statements, is
 // rolled back and runs again.
-//
-// Rules: D2
 func TestEngine_ConflictIsRetried(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	runs := 0
@@ -127,7 +125,6 @@ func TestEngine_ConflictIsRetried(t *testing.T) {
 	require.Equal(t, 1, count(t, s, "SELECT count(*) FROM queue"))
 }
 
-// Rules: C11
 func TestEngine_IdleCallsTakeNoWriteLock(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q := retentionQueue(t, s, "q")

@@ -139,7 +139,6 @@ func TestMaintenance_SweepIgnoresDuplicateRefs(t *testing.T) {
 	require.Equal(t, 1, res.Expired)
 }
 
-// Rules: C11
 func TestMaintenance_IdleMaintenanceTakesNoWriteLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path, BusyTimeout: 20 * time.Millisecond})

@@ -19,8 +19,6 @@ import (
 )
 
 // An unsupported schema version fails Open and makes a running store report not ready.
-//
-// Rules: D7
 func TestOpen_OtherSchemaVersion(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s := openFile(t, path)

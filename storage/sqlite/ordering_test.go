@@ -155,7 +155,6 @@ func TestOrdering_SweepKeysRepairsHeads(t *testing.T) {
 	}
 }
 
-// Rules: C11
 func TestOrdering_IdleSweepKeysTakesNoWriteLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	s, err := Open(t.Context(), Config{Path: path, BusyTimeout: 20 * time.Millisecond})
@@ -266,8 +265,6 @@ func fillKey(t *testing.T, s *Store, queueID int64, key string, n int) {
 
 // A large backlog on one ordering key must not slow down other keys. Processing their messages may
 // read at most three times as many database pages as in an empty queue.
-//
-// Rules: O8
 func TestOrdering_CostOfAnotherKey_NoRace(t *testing.T) {
 	need.NoRace(t, "fills large tables, with no concurrency")
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))

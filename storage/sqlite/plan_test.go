@@ -138,8 +138,6 @@ var (
 
 // Every statement must use its expected query plan, both without planner statistics and after
 // ANALYZE on a queue that is empty, full or fully leased.
-//
-// Rules: C12
 func TestPlans(t *testing.T) {
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "plans", storage.QueueSettings{CompletedRetention: time.Hour}, 0)
@@ -243,8 +241,6 @@ func TestPlan_QueriesShareTheClock(t *testing.T) {
 
 // Claiming from a queue with many delayed or leased messages reads at most three times as many
 // database pages as claiming from an otherwise empty queue.
-//
-// Rules: C12
 func TestPlan_CostOfAClaim_NoRace(t *testing.T) {
 	need.NoRace(t, "fills large tables, with no concurrency")
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))

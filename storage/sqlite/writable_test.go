@@ -11,7 +11,6 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-// Rules: D15
 func TestWritable_ReadOnlyFileIsNotReady(t *testing.T) {
 	if os.Geteuid() == 0 {
 		t.Skip("root ignores file permissions")

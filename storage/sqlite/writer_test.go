@@ -312,8 +312,6 @@ func TestWriter_GroupRunsInArrivalOrder(t *testing.T) {
 }
 
 // If every write rolls back, the writer commits nothing and the WAL does not grow.
-//
-// Rules: C11
 func TestWriter_EmptyGroupDoesNotCommit(t *testing.T) {
 	g := newBlockedWriter(t)
 	frames := func() (n int) {

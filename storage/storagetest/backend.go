@@ -1,6 +1,5 @@
 // Package storagetest is the conformance suite for [storage.Store] implementations. Most test names
-// start with the ids of the rules that they check; see docs/reference/contract.md and
-// docs/reference/behavior.md.
+// start with the ids of the rules that they check; see docs/reference/contract.md.
 //
 // A complete backend calls [Run]. A new backend can implement and pass one interface at a time, in
 // this order: [RunLifecycle], [RunQueues], [RunMessages], [RunInspector], [RunMaintenance],

@@ -13,7 +13,7 @@ import (
 // countTests covers queue statistics (L3).
 func countTests() []testCase {
 	return []testCase{
-		{name: "L3_D18_counting_writes_nothing", clocks: settable, run: countsWithoutWrites},
+		{name: "L3_counting_writes_nothing", clocks: settable, run: countsWithoutWrites},
 		{name: "L3_large_queue", clocks: settable, run: countsOfMany, slow: true},
 		{name: "L3_each_count_is_the_number_of_messages_with_that_status", clocks: settable, run: countsByStatus},
 		{name: "L3_G3_delayed_members_of_a_full_group_are_not_blocked", clocks: settable, run: countsOfMembers},

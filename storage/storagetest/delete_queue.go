@@ -15,8 +15,8 @@ import (
 func deleteQueueTests() []testCase {
 	return []testCase{
 		{name: "I3_concurrent_enqueue_is_not_lost", clocks: settable, run: deleteDuringEnqueue},
-		{name: "I1_I2_old_id_is_rejected", clocks: settable, run: deleteOldID},
-		{name: "I1_old_version_is_rejected", clocks: settable, run: deleteOldVersion},
+		{name: "I2_old_id_is_rejected", clocks: settable, run: deleteOldID},
+		{name: "old_version_is_rejected", clocks: settable, run: deleteOldVersion},
 		{name: "I3_E7_does_not_delay_the_sweep", clocks: settable, run: deleteBeforeSweep},
 	}
 }

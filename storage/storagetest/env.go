@@ -249,7 +249,7 @@ func (e *env) claimResult(t *testing.T, p storage.ClaimParams) storage.ClaimResu
 	return res
 }
 
-// checkClaim asserts the invariants of every claim result (C4, C5, C7, D11).
+// checkClaim asserts the invariants of every claim result (C4, C5, C7).
 func (e *env) checkClaim(t require.TestingT, p storage.ClaimParams, res storage.ClaimResult) {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()
@@ -287,16 +287,16 @@ func (e *env) checkClaim(t require.TestingT, p storage.ClaimParams, res storage.
 	}
 }
 
-// checkNow asserts that a result's Now field holds the database time (D11).
+// checkNow asserts that a result's Now field holds the database time.
 func (e *env) checkNow(t require.TestingT, now time.Time) {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()
 	}
 	if e.settable() {
-		require.True(t, e.now.Equal(now), "D11: Now is the database clock: want %v, got %v", e.now, now)
+		require.True(t, e.now.Equal(now), "Now is the database clock: want %v, got %v", e.now, now)
 		return
 	}
-	require.False(t, now.IsZero(), "D11: Now is set")
+	require.False(t, now.IsZero(), "Now is set")
 }
 
 // claimN claims up to n messages with the default worker and lease.
@@ -325,7 +325,7 @@ func (e *env) claimOneAs(t *testing.T, worker string, d time.Duration) storage.C
 	return got[0]
 }
 
-// requireEmptyClaim asserts that a claim returns no messages and writes nothing (C11).
+// requireEmptyClaim asserts that a claim returns no messages and writes nothing.
 func (e *env) requireEmptyClaim(t *testing.T) {
 	t.Helper()
 	e.requireUnchanged(t, func() { require.Empty(t, e.claimN(t, 10), "nothing is claimable") })

@@ -37,7 +37,7 @@ func explainTests() []testCase {
 // explainVolumeTests covers Explain on large queues.
 func explainVolumeTests() []testCase {
 	return []testCase{
-		{name: "C12_ahead_is_capped_at_10000", clocks: settable, run: explainMany},
+		{name: "ahead_is_capped_at_10000", clocks: settable, run: explainMany},
 	}
 }
 

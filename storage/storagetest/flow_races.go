@@ -20,7 +20,7 @@ func flowRaceTests() []testCase {
 		{name: "F1_D5_concurrent_completions_release", clocks: realClock, run: raceCompletions},
 		{name: "F4_member_is_counted_or_refused", clocks: realClock, run: raceLateMember},
 		{name: "DB5_redrive_never_follows_a_newer_version", clocks: realClock, run: raceRedriveVersion},
-		{name: "G1_F2_D12_all_keys_in_any_order", clocks: realClock, run: raceAllKeys},
+		{name: "G1_F2_all_keys_in_any_order", clocks: realClock, run: raceAllKeys},
 	}
 }
 

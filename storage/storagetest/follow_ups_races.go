@@ -17,7 +17,7 @@ import (
 func followUpRaceTests() []testCase {
 	return []testCase{
 		{name: "S7_D5_concurrent_completions_enqueue_once", clocks: realClock, run: followUpRace},
-		{name: "S10_D2_D12_overlapping_ordering_keys", clocks: realClock, run: followUpCrossing},
+		{name: "S10_overlapping_ordering_keys", clocks: realClock, run: followUpCrossing},
 		{name: "S10_E2_idempotency_keys_in_opposite_order", clocks: realClock, run: followUpSameKeys},
 		{name: "S10_D3_D8_disconnects_under_load", clocks: realClock, run: followUpDisconnects, needs: capDisconnect},
 	}

@@ -12,19 +12,19 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// importTests covers Operator.Import (M11).
+// importTests covers Operator.Import.
 func importTests() []testCase {
 	return []testCase{
-		{name: "M11_keeps_content_past_and_state", clocks: settable, run: importKeepsFields},
-		{name: "M11_repeated_import_adds_nothing", clocks: settable, run: importRepeats},
-		{name: "M11_E3_refused_batch_or_dry_run_changes_nothing", clocks: settable, run: importChangesNothing},
-		{name: "M11_E7_due_and_expire_times", clocks: settable, run: importTimes},
-		{name: "M11_S17_inherited_limit", clocks: settable, run: importInheritedLimit},
-		{name: "M11_O5_finished_messages_leave_their_key", clocks: settable, run: importOrder},
-		{name: "M11_O7_first_dead_message_blocks_its_key", clocks: settable, run: importBlocks},
-		{name: "M11_O7_listing_names_the_dead_message_that_blocks", clocks: settable, run: listBlockers},
-		{name: "M11_G1_members_wait_for_a_slot", clocks: settable, run: importMembers},
-		{name: "M11_DB5_versions_stay_versions", clocks: settable, run: importVersions},
+		{name: "keeps_content_past_and_state", clocks: settable, run: importKeepsFields},
+		{name: "repeated_import_adds_nothing", clocks: settable, run: importRepeats},
+		{name: "E3_refused_batch_or_dry_run_changes_nothing", clocks: settable, run: importChangesNothing},
+		{name: "E7_due_and_expire_times", clocks: settable, run: importTimes},
+		{name: "S17_inherited_limit", clocks: settable, run: importInheritedLimit},
+		{name: "O5_finished_messages_leave_their_key", clocks: settable, run: importOrder},
+		{name: "O7_first_dead_message_blocks_its_key", clocks: settable, run: importBlocks},
+		{name: "O7_listing_names_the_dead_message_that_blocks", clocks: settable, run: listBlockers},
+		{name: "G1_members_wait_for_a_slot", clocks: settable, run: importMembers},
+		{name: "DB5_versions_stay_versions", clocks: settable, run: importVersions},
 	}
 }
 

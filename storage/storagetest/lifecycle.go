@@ -9,9 +9,9 @@ import (
 // lifecycleTests covers Capabilities, Now and Ready.
 func lifecycleTests() []testCase {
 	return []testCase{
-		{name: "D7_ready_on_a_fresh_database", clocks: bothClocks, run: storageReady},
+		{name: "ready_on_a_fresh_database", clocks: bothClocks, run: storageReady},
 		{name: "capabilities_describe_the_database", clocks: settable, run: storageCapabilities, offline: true},
-		{name: "D11_now_returns_database_clock", clocks: settable, run: storageNow},
+		{name: "now_returns_database_clock", clocks: settable, run: storageNow},
 	}
 }
 

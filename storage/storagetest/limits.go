@@ -14,7 +14,7 @@ import (
 func limitTests() []testCase {
 	return []testCase{
 		{name: "L1_claim_gets_remaining_capacity", clocks: bothClocks, run: inFlightRemaining},
-		{name: "L1_C11_claim_at_the_limit_writes_nothing", clocks: bothClocks, run: inFlightUnchanged},
+		{name: "L1_claim_at_the_limit_writes_nothing", clocks: bothClocks, run: inFlightUnchanged},
 		{name: "L1_every_outcome_frees_slot", clocks: settable, stage: stageMaintenance, run: inFlightEnds},
 		{name: "L1_C3_lease_expiry_frees_slot", clocks: settable, run: inFlightExpires},
 		{name: "L1_renewed_lease_keeps_slot", clocks: settable, run: inFlightRenewed},
@@ -34,7 +34,7 @@ func limitTests() []testCase {
 		{name: "L2_C14_replay_costs_no_token", clocks: settable, run: rateReplay},
 		{name: "L2_C15_unclaim_does_not_refund_token", clocks: settable, run: rateUnclaimed},
 		{name: "L2_rate_change", clocks: settable, run: rateChanged},
-		{name: "L2_C11_throttled_claim_writes_nothing", clocks: settable, run: rateUnchanged},
+		{name: "L2_throttled_claim_writes_nothing", clocks: settable, run: rateUnchanged},
 		{name: "L1_L2_stricter_limit_applies", clocks: settable, run: bothLimits},
 		{name: "L2_windows_under_load", clocks: realClock, run: rateRace, slow: true},
 		{name: "L1_L2_paused_queue", clocks: settable, run: limitPaused},

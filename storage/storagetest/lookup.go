@@ -11,9 +11,9 @@ import (
 
 func lookupTests() []testCase {
 	return []testCase{
-		{name: "M1_E5_find_by_key", clocks: settable, run: findByKey},
-		{name: "M3_I4_unfinished", clocks: settable, run: unfinishedStates},
-		{name: "M3_E12_unfinished_omits_settling_message", clocks: settable, run: unfinishedMarked, needs: capMark},
+		{name: "E5_find_by_key", clocks: settable, run: findByKey},
+		{name: "I4_unfinished", clocks: settable, run: unfinishedStates},
+		{name: "E12_unfinished_omits_settling_message", clocks: settable, run: unfinishedMarked, needs: capMark},
 		{name: "M2_attribute_filter", clocks: settable, run: attributeFilter},
 	}
 }

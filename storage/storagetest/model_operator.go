@@ -140,7 +140,7 @@ func (m *model) checkAhead(mm *modelMessage, got int64) {
 	require.Equal(m.rt, want, got, "messages ahead of %v", mm.ref)
 }
 
-// rescheduleOne calls Reschedule on a random message (M4).
+// rescheduleOne calls Reschedule on a random message.
 func (m *model) rescheduleOne() {
 	if len(m.messages) == 0 {
 		return
@@ -163,7 +163,7 @@ func (m *model) rescheduleOne() {
 	}
 }
 
-// cancelSome calls CancelMessages on a few random messages (M4, S14).
+// cancelSome calls CancelMessages on a few random messages (S14).
 func (m *model) cancelSome() {
 	if len(m.messages) == 0 {
 		return

@@ -13,7 +13,7 @@ import (
 // notifyTests covers Notify and Listen.
 func notifyTests() []testCase {
 	return []testCase{
-		{name: "W1_W5_T6_notifications_reach_other_replicas", clocks: realClock, run: notifications},
+		{name: "W1_T6_notifications_reach_other_replicas", clocks: realClock, run: notifications},
 	}
 }
 

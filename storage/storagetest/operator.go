@@ -16,22 +16,22 @@ import (
 func operatorVolumeTests() []testCase {
 	return []testCase{
 		{name: "T6_check_claims_batch_of_1000", clocks: settable, run: checkClaimsMany},
-		{name: "M4_largest_batch", clocks: settable, run: bulkLargest},
-		{name: "M4_byte_limit_leaves_the_rest", clocks: settable, run: bulkBytes},
+		{name: "largest_batch", clocks: settable, run: bulkLargest},
+		{name: "byte_limit_leaves_the_rest", clocks: settable, run: bulkBytes},
 		{name: "DB1_key_sweep_replaces_the_rest_of_a_backlog", clocks: settable, run: debounceBacklog},
 		{name: "DB5_replacement_outlasts_the_newer_version", clocks: settable, run: debounceDeadBacklog},
 	}
 }
 
-// bulkTests covers the rules that Redrive, Purge, Reschedule and CancelMessages share (M4).
+// bulkTests covers the rules that Redrive, Purge, Reschedule and CancelMessages share.
 func bulkTests() []testCase {
 	return []testCase{
-		{name: "M4_dead_letter_that_died_again_is_left", clocks: settable, run: bulkDiedAgain},
-		{name: "M4_unfinished_message_that_changed_is_left", clocks: settable, run: bulkChangedLive},
-		{name: "M4_messages_of_another_queue_or_none", clocks: settable, run: bulkOtherQueue},
-		{name: "M4_S14_cancels_or_asks_to_stop", clocks: bothClocks, run: bulkCancel},
-		{name: "M4_S14_O9_cancel_advances_keys_and_groups", clocks: bothClocks, run: bulkCancelKeys},
-		{name: "M4_S14_cancel_skips_locked_row", clocks: settable, run: bulkCancelLocked, needs: capRowLocks},
+		{name: "dead_letter_that_died_again_is_left", clocks: settable, run: bulkDiedAgain},
+		{name: "unfinished_message_that_changed_is_left", clocks: settable, run: bulkChangedLive},
+		{name: "messages_of_another_queue_or_none", clocks: settable, run: bulkOtherQueue},
+		{name: "S14_cancels_or_asks_to_stop", clocks: bothClocks, run: bulkCancel},
+		{name: "S14_O9_cancel_advances_keys_and_groups", clocks: bothClocks, run: bulkCancelKeys},
+		{name: "S14_cancel_skips_locked_row", clocks: settable, run: bulkCancelLocked, needs: capRowLocks},
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 func operatorOrderingRaceTests() []testCase {
 	return []testCase{
 		{name: "O1_O2_O5_redrive_racing_claims_of_its_key", clocks: realClock, run: raceRedriveOrdered},
-		{name: "O1_O9_D12_redrive_and_purge_racing_enqueues_and_settlements", clocks: realClock, run: raceOperateOrdered, slow: true},
+		{name: "O1_O9_redrive_and_purge_racing_enqueues_and_settlements", clocks: realClock, run: raceOperateOrdered, slow: true},
 	}
 }
 

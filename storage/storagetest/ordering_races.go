@@ -20,9 +20,9 @@ import (
 // on messages that share ordering keys.
 func orderingRaceTests() []testCase {
 	return []testCase{
-		{name: "O1_O3_O5_O9_D5_D12_claims_settlements_cancels_and_sweeps_on_few_keys", clocks: realClock, stage: stageMaintenance, run: raceOrdering},
+		{name: "O1_O3_O5_O9_D5_claims_settlements_cancels_and_sweeps_on_few_keys", clocks: realClock, stage: stageMaintenance, run: raceOrdering},
 		{name: "O1_O9_D5_concurrent_enqueues_create_key", clocks: realClock, run: raceOrderingEnqueue},
-		{name: "O9_D12_key_deletion_races_reuse", clocks: realClock, stage: stageMaintenance, run: raceOrderingSweepKeys},
+		{name: "O9_key_deletion_races_reuse", clocks: realClock, stage: stageMaintenance, run: raceOrderingSweepKeys},
 	}
 }
 

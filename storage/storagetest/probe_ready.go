@@ -20,7 +20,7 @@ func probeTests() []testCase {
 		{name: "W7_C6_ignores_unclaimable_messages", clocks: settable, stage: stageMaintenance, run: probeNothing},
 		{name: "W7_does_not_wait_for_locked_row", clocks: settable, run: probeLockedRow},
 		{name: "W7_finds_skipped_delayed_messages", clocks: settable, run: dueBelow},
-		{name: "W4_quiet_queues", clocks: settable, run: quietQueues},
+		{name: "quiet_queues", clocks: settable, run: quietQueues},
 		{name: "W7_claim_reports_due_end", clocks: settable, run: claimDueEnd},
 		{name: "W7_claim_resumes_from_cursor", clocks: settable, run: claimResumes},
 		{name: "W7_claim_reports_end", clocks: settable, run: claimEnd},

@@ -23,7 +23,7 @@ func raceTests() []testCase {
 		{name: "S7_D5_racing_settlements_are_applied_once", clocks: realClock, run: raceSettlements},
 		{name: "S7_settlement_racing_a_reclaim_has_one_winner", clocks: realClock, run: raceReclaim},
 		{name: "R5_renewals_racing_settlements", clocks: realClock, run: raceRenewals},
-		{name: "D2_D12_batches_in_opposite_order", clocks: realClock, run: raceOrder},
+		{name: "batches_in_opposite_order", clocks: realClock, run: raceOrder},
 		{name: "E2_D5_concurrent_duplicates_insert_once", clocks: realClock, run: raceKey},
 		{name: "E2_batches_with_the_same_keys_in_opposite_order", clocks: realClock, run: raceKeyBatches},
 		{name: "C10_cancelled_claims_leak_no_leases", clocks: realClock, run: raceCancelled},
@@ -222,7 +222,7 @@ func raceClaimID(t *testing.T, e *env) {
 		for _, out := range outs {
 			if out.Status == storage.ClaimServed && len(out.Messages) == 0 {
 				// An empty response is valid, because a call skips rows that concurrent calls have
-				// locked. Such a call does not record the claim id (C11), so another call with the
+				// locked. Such a call does not record the claim id, so another call with the
 				// same id can still claim messages.
 				continue
 			}

@@ -15,11 +15,11 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// recordTests covers storage.Records, which holds worker reports (M5) and stored schedules.
+// recordTests covers storage.Records, which holds worker reports and stored schedules.
 // The tests share a database, so each uses its name as the kind.
 func recordTests() []testCase {
 	return []testCase{
-		{name: "M5_overwrite", clocks: settable, run: overwriteRecords},
+		{name: "overwrite", clocks: settable, run: overwriteRecords},
 		{name: "compare_and_set", clocks: settable, run: compareAndSetRecords},
 		{name: "ranges", clocks: settable, run: recordRanges},
 	}

@@ -22,7 +22,7 @@ func renewTests() []testCase {
 		{name: "R5_same_claim_twice_in_one_batch", clocks: settable, run: renewTwice},
 		{name: "R7_no_cap_on_the_total_lease", clocks: settable, run: renewForever},
 		{name: "R5_empty_batch", clocks: bothClocks, run: renewEmpty},
-		{name: "D10_renewal_that_changes_no_value_is_applied", clocks: settable, run: renewNoChange},
+		{name: "renewal_that_changes_no_value_is_applied", clocks: settable, run: renewNoChange},
 	}
 }
 

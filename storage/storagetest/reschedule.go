@@ -12,11 +12,11 @@ import (
 
 func rescheduleTests() []testCase {
 	return []testCase{
-		{name: "M4_now_changes_only_the_ready_time", clocks: bothClocks, run: rescheduleNow},
-		{name: "M4_later_skips_claimed_messages", clocks: settable, run: rescheduleLater},
-		{name: "M4_O5_O6_keeps_order_within_key", clocks: settable, run: rescheduleOrdered},
-		{name: "M4_skips_locked_row", clocks: settable, run: rescheduleLocked, needs: capRowLocks},
-		{name: "M4_C2_races_with_claims", clocks: realClock, run: rescheduleRace},
+		{name: "now_changes_only_the_ready_time", clocks: bothClocks, run: rescheduleNow},
+		{name: "later_skips_claimed_messages", clocks: settable, run: rescheduleLater},
+		{name: "O5_O6_keeps_order_within_key", clocks: settable, run: rescheduleOrdered},
+		{name: "skips_locked_row", clocks: settable, run: rescheduleLocked, needs: capRowLocks},
+		{name: "C2_races_with_claims", clocks: realClock, run: rescheduleRace},
 	}
 }
 

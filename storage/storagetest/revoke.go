@@ -37,7 +37,7 @@ func revokeTests() []testCase {
 		{name: "O6_S8_revoked_head_stays_the_head_of_its_key", clocks: bothClocks, run: revokeOrdered},
 		{name: "O7_S8_finished_head_advances_key", clocks: settable, run: revokeOrderedEnds},
 		{name: "O7_S8_dead_head_blocks_key", clocks: settable, run: revokeOrderedBlocks},
-		{name: "D12_S8_lock_wait_does_not_hold_key", clocks: settable, run: revokeOrderedLocked, needs: capRowLocks},
+		{name: "S8_lock_wait_does_not_hold_key", clocks: settable, run: revokeOrderedLocked, needs: capRowLocks},
 		{name: "O1_O5_S8_revocations_preserve_key_order", clocks: realClock, run: raceRevokeOrdered},
 		{name: "S8_S7_revocation_racing_a_completion_has_one_winner", clocks: realClock, run: raceRevokeComplete},
 		{name: "S8_R3_revocation_racing_a_renewal", clocks: realClock, run: raceRevokeRenew},

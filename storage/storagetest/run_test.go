@@ -29,18 +29,16 @@ func allTests() (tests []testCase) {
 	return tests
 }
 
-// Every rule of the contract and of the current behavior must be named by a test: a case of this
-// suite or, for rules that storage does not implement, the "Rules:" comment of a test function.
-// An SDK scenario names its rule in a constant instead.
+// Every rule of the contract must be named by a test: a case of this suite or, for rules that
+// storage does not implement, the "Rules:" comment of a test function. An SDK scenario names its
+// rule in a constant instead. None of these may name a rule that the contract does not define.
 func TestRun_EveryRuleIsTested(t *testing.T) {
 	repo := os.DirFS("../..")
+	contract, err := fs.ReadFile(repo, "docs/reference/contract.md")
+	require.NoError(t, err)
 	var rules []string
-	for _, name := range []string{"docs/reference/contract.md", "docs/reference/behavior.md"} {
-		page, err := fs.ReadFile(repo, name)
-		require.NoError(t, err)
-		for _, m := range ruleDefinition.FindAllStringSubmatch(string(page), -1) {
-			rules = append(rules, m[1])
-		}
+	for _, m := range ruleDefinition.FindAllStringSubmatch(string(contract), -1) {
+		rules = append(rules, m[1])
 	}
 
 	tested := map[string]bool{}
@@ -60,6 +58,7 @@ func TestRun_EveryRuleIsTested(t *testing.T) {
 		source, err := fs.ReadFile(repo, path)
 		for _, name := range ruleMention.FindAllString(string(source), -1) {
 			for _, id := range ruleID.FindAllString(name, -1) {
+				assert.Contains(t, rules, id, "%s names a rule that is not defined", path)
 				tested[id] = true
 			}
 		}

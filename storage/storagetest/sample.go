@@ -10,12 +10,12 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// sampleTests covers SampleQueue, which the server uses for the ExplainQueue RPC (M6).
+// sampleTests covers SampleQueue, which the server uses for the ExplainQueue RPC.
 func sampleTests() []testCase {
 	return []testCase{
-		{name: "M6_messages", clocks: settable, run: sampleMessages},
-		{name: "M6_limits", clocks: settable, run: sampleLimits},
-		{name: "M6_keys", clocks: settable, run: sampleKeys},
+		{name: "messages", clocks: settable, run: sampleMessages},
+		{name: "limits", clocks: settable, run: sampleLimits},
+		{name: "keys", clocks: settable, run: sampleKeys},
 	}
 }
 

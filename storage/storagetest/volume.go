@@ -15,7 +15,7 @@ func volumeTests() []testCase {
 	return []testCase{
 		{name: "E9_1000_messages_over_many_queues", clocks: bothClocks, run: enqueueThousand},
 		{name: "S3_S5_R5_1000_items_in_one_batch", clocks: bothClocks, run: settleThousand},
-		{name: "O8_C12_large_key_does_not_block_others", clocks: bothClocks, run: orderingLargeKey},
+		{name: "large_key_does_not_block_others", clocks: bothClocks, run: orderingLargeKey},
 		{name: "C2_more_covers_all_due_messages", clocks: settable, run: claimDelayed},
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
 )
 
-// TestMain fails if any test leaks a goroutine (K9).
+// TestMain fails if any test leaks a goroutine.
 func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }

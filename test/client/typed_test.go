@@ -13,7 +13,6 @@ import (
 	"github.com/queuebox/queuebox/server/servertest"
 )
 
-// Rules: K11
 func TestTyped_QueuesShareAWorker(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -48,8 +47,6 @@ func TestTyped_QueuesShareAWorker(t *testing.T) {
 }
 
 // The server, gRPC and the client each reject one of these sizes.
-//
-// Rules: K13
 func TestTyped_AnyOversizedPayloadIsTooLarge(t *testing.T) {
 	ctx, client := t.Context(), servertest.NewClient(t)
 	_, err := client.Enqueue(ctx, "q", queuebox.NewMessage{})

@@ -16,7 +16,6 @@ import (
 	"github.com/queuebox/queuebox/server/authn"
 )
 
-// Rules: M3
 func TestWait(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, func(c *server.Config) { c.MaxWaiters = 1 }) // leaves no room for Wait
@@ -55,8 +54,6 @@ func TestWait(t *testing.T) {
 }
 
 // A producer's wait must survive the replacement of its token.
-//
-// Rules: M3
 func TestWait_RetriesWithANewToken(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "auth.yaml")

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -19,7 +18,7 @@ import (
 // TestComments_ExportedCommentsCiteNoRules keeps rule ids, which mean nothing to a user, out of the
 // documentation of public Go packages.
 func TestComments_ExportedCommentsCiteNoRules(t *testing.T) {
-	ids := slices.Concat(ruleIDs(t, ruleDefinition, contractPage), ruleIDs(t, ruleDefinition, behaviorPage))
+	ids := ruleIDs(t, ruleDefinition)
 	ruleID := regexp.MustCompile(`\b(` + strings.Join(ids, "|") + `)\b`)
 
 	for _, dir := range []string{"client/go", "gen", "server", "storage"} {

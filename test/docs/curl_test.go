@@ -10,7 +10,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// Rules: A13
 func TestCurl_Tutorial(t *testing.T) {
 	need.Program(t, "curl")
 	need.Program(t, "jq")

@@ -136,7 +136,7 @@ func TestRecovery_SQLiteRecoveryGuide(t *testing.T) {
 	d.finish()
 }
 
-// A drill runs the commands of one recovery guide while a client keeps using the server.
+// A drill runs the recovery commands of one database while a client keeps using the server.
 type drill struct {
 	t               *testing.T
 	page, dir, path string
@@ -155,7 +155,7 @@ type drill struct {
 func newDrill(t *testing.T, engine, binDir string) *drill {
 	t.Helper()
 	return &drill{
-		t: t, page: "docs/guides/recovery-" + engine + ".md", dir: t.TempDir(),
+		t: t, page: "docs/reference/" + engine + ".md", dir: t.TempDir(),
 		path: filepath.Dir(e2e.Binary(t)) + ":" + binDir + ":" + os.Getenv("PATH"),
 	}
 }

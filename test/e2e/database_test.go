@@ -201,8 +201,6 @@ func sessionsKilled(t *testing.T, db *Database) {
 }
 
 // An unknown schema version makes a running server unready and prevents a new one from starting.
-//
-// Rules: D7
 func TestDatabase_SchemaVersion(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
@@ -223,8 +221,6 @@ func TestDatabase_SchemaVersion(t *testing.T) {
 }
 
 // Engines other than SQLite require the migrate command or --auto-migrate.
-//
-// Rules: D7
 func TestDatabase_UnmigratedDatabase(t *testing.T) {
 	t.Parallel()
 	for _, e := range enginesWhere(func(e *Engine) bool { return !e.AutoMigrates }) {
@@ -420,7 +416,7 @@ func TestDatabase_UnsafeDurability(t *testing.T) {
 // The server must work regardless of the role's default isolation level, time zone and output
 // formats.
 //
-// Rules: D1, C5
+// Rules: C5
 func TestDatabase_RoleDefaults(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)

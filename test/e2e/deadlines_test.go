@@ -101,7 +101,7 @@ func serveInProcess(t *testing.T, store storage.Store) *Client {
 // its own replica, or if notifications between replicas work. Otherwise it must receive them within
 // one second.
 //
-// Rules: W1, W5, L1, T6
+// Rules: W1, L1, T6
 func TestDeadlines(t *testing.T) {
 	const immediate = 50 * time.Millisecond
 	for name, tc := range map[string]struct {

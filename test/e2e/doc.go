@@ -1,6 +1,5 @@
-// Package e2e builds queuebox-server, runs it as a process and tests it over gRPC. Test names
-// contain the ids of the rules that they check; see docs/reference/contract.md and
-// docs/reference/behavior.md.
+// Package e2e builds queuebox-server, runs it as a process and tests it over gRPC. The rule ids
+// in comments refer to docs/reference/contract.md.
 //
 // The exported API is a harness that benchmarks and other test packages also use. [Each] provides
 // databases, [Start] a server process and [Dial] a client.

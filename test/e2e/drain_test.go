@@ -41,7 +41,7 @@ func TestDrain_OnSIGTERM(t *testing.T) {
 					a := <-ch
 					require.Empty(t, a.GetMessages())
 					require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_DRAINING, a.GetEmptyReason())
-					require.NotNil(t, a.GetServerTime(), "D11")
+					require.NotNil(t, a.GetServerTime())
 				}
 				out, err := stream.Recv()
 				require.NoError(t, err)

@@ -30,7 +30,7 @@ func beat(t *testing.T, stream heartbeat, req *queueboxv1.HeartbeatRequest) *que
 	out, err := stream.Recv()
 	require.NoError(t, err)
 	require.Equal(t, req.GetSequence(), out.GetSequence())
-	require.NotNil(t, out.GetServerTime(), "D11")
+	require.NotNil(t, out.GetServerTime())
 	return out
 }
 

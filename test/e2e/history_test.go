@@ -12,7 +12,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// Rules: M8
 func TestHistory_ConsoleShowsTheTrafficOfStoppedReplicas(t *testing.T) {
 	need.Slow(t, "waits for an interval of the history to end")
 	EachParallel(t, func(t *testing.T, db *Database) {

@@ -19,8 +19,6 @@ import (
 )
 
 // An idle server must write nothing, and its statement rate must not depend on the number of queues.
-//
-// Rules: D18
 func TestIdle_ServerWritesNothing(t *testing.T) {
 	need.Slow(t, "observes an idle server for several seconds")
 	t.Parallel()
@@ -85,7 +83,7 @@ func requireIdle(t *testing.T, db *Database, statementsSQL string, position func
 	} else {
 		inspectMongoDB(t, db).copyQueue()
 	}
-	// A waiting worker must not cause writes either (C11, M5).
+	// A waiting worker must not cause writes either.
 	keepClaiming(t, c, &queueboxv1.ClaimRequest{Queue: "empty-101", WorkerId: "idle"})
 	statements := func() (n float64) {
 		if statementsSQL != "" {

@@ -70,7 +70,7 @@ func (i mongoInspector) run(command bson.D) bson.Raw {
 func (i mongoInspector) dump() string {
 	var out strings.Builder
 	for _, document := range findAll[bson.Raw](i, bson.M{}) {
-		// The history of earlier calls is written at any time (M8).
+		// The history of earlier calls is written at any time.
 		if text := document.String(); !strings.Contains(text, "history-") {
 			out.WriteString(text + "\n")
 		}

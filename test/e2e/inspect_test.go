@@ -63,7 +63,7 @@ func (i sqlInspector) dump() string {
 	for _, table := range Rows(i.t, i.conn, i.db.listTablesSQL) {
 		query := "SELECT * FROM " + table
 		if strings.HasSuffix(table, "shared_record") {
-			query += " WHERE kind NOT LIKE 'history-%'" // the history of earlier calls is written at any time (M8)
+			query += " WHERE kind NOT LIKE 'history-%'" // the history of earlier calls is written at any time
 		}
 		rows := Rows(i.t, i.conn, query)
 		slices.Sort(rows)

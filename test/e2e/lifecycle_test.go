@@ -280,7 +280,7 @@ func TestMessageLifecycle(t *testing.T) {
 			require.False(t, other.GetDuplicate())
 		})
 
-		t.Run("D11 every response includes the database time", func(t *testing.T) {
+		t.Run("every response includes the database time", func(t *testing.T) {
 			began := time.Now()
 			near := func(got interface{ AsTime() time.Time }) {
 				t.Helper()

@@ -58,8 +58,6 @@ func seedMaintenanceWork(t *testing.T, db *Database, s storage.Store, name strin
 
 // Triggers make every maintenance step fail for one queue. The other queue must be maintained, and
 // the log and metrics must name each failure.
-//
-// Rules: D19
 func TestMaintenanceFailure_FailingQueueDoesNotStopOthers(t *testing.T) {
 	triggers := map[string]string{
 		EngineSQLite: "CREATE TRIGGER keep_%[1]s BEFORE DELETE ON %[1]s WHEN OLD.%[2]s BEGIN SELECT RAISE(ABORT, 'kept'); END",

@@ -16,7 +16,7 @@ func cancelID(t *testing.T, c *Client, id string) queueboxv1.MessageState {
 	t.Helper()
 	out, err := c.Cancel(callContext(t), &queueboxv1.CancelRequest{Queue: "q", Target: &queueboxv1.CancelRequest_MessageId{MessageId: id}})
 	require.NoError(t, err)
-	require.NotNil(t, out.GetServerTime(), "D11")
+	require.NotNil(t, out.GetServerTime())
 	return out.GetState()
 }
 

@@ -70,8 +70,6 @@ func listenerPIDs(t *testing.T, conn *sql.DB) []string {
 
 // If the LISTEN connection is killed, refused or half-open, the server falls back to polling and
 // later reconnects.
-//
-// Rules: W5
 func TestNotify_ListenConnectionDies(t *testing.T) {
 	db := Postgres(t)
 	conn := db.Open(t)

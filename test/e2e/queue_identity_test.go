@@ -19,8 +19,6 @@ import (
 )
 
 // A replica keeps running while its database is replaced by a copy that predates its queues.
-//
-// Rules: I1
 func TestQueue_NamesSurviveRestore(t *testing.T) {
 	ctx := t.Context()
 	need.Engine(t, EnginePostgres)

@@ -157,7 +157,6 @@ func TestRedrive_SkipsTheMembersOfACancelledBatch(t *testing.T) {
 	})
 }
 
-// Rules: M4
 func TestReschedule_DeliversScheduledMessagesOnlyIfAsked(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)

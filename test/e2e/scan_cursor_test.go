@@ -108,7 +108,7 @@ func cycleDelayed(t *testing.T, c *Client, queue string, rounds int) {
 // Claims must not become more expensive when the queue holds 100,000 leased messages. Only a
 // replica's first claim may scan those rows.
 //
-// Rules: C12, W7
+// Rules: W7
 func TestScanCursor_ClaimsSkipLeasedRows(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)
@@ -141,7 +141,7 @@ func TestScanCursor_ClaimsSkipLeasedRows(t *testing.T) {
 // accumulate at the start of the index that claims scan. Claims must skip those entries by resuming
 // from the scan cursor.
 //
-// Rules: C12, W7
+// Rules: W7
 func TestScanCursor_HeldSnapshotDoesNotSlowClaims(t *testing.T) {
 	db := Postgres(t)
 	counter := CountStatements(t, db)

@@ -13,7 +13,6 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Rules: SC1
 func TestSchedule_TwoReplicasEnqueueEachTickOnce(t *testing.T) {
 	t.Parallel()
 	db := Postgres(t)
@@ -62,7 +61,6 @@ schedules:
 		[]string{yearly.GetName(), yearly.GetQueue(), yearly.GetTiming(), yearly.GetNextRunTime().AsTime().Format("01-02 15:04")})
 }
 
-// Rules: OB12
 func TestSchedule_ReplayOverTheWire(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t).Client(t)

@@ -12,8 +12,6 @@ import (
 )
 
 // A restore creates indexes last. Until they exist, the server must not write, and it must say why.
-//
-// Rules: D7
 func TestSchema_IncompleteSchema(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		command := func(wantCode int, wantText string, args ...string) {

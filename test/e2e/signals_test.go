@@ -37,7 +37,7 @@ func nextSignal(t *testing.T, stream heartbeat, m *queueboxv1.ClaimedMessage, lo
 	require.NoError(t, err)
 	require.Zero(t, out.GetSequence())
 	require.False(t, out.GetDraining())
-	require.NotNil(t, out.GetServerTime(), "D11")
+	require.NotNil(t, out.GetServerTime())
 	require.Len(t, out.GetRevocations(), 1)
 	r := out.GetRevocations()[0]
 	require.Equal(t, m.GetMessage().GetMessageId(), r.GetMessageId())

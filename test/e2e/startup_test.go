@@ -51,7 +51,6 @@ func requireExits(t *testing.T, url, want string) {
 	require.Contains(t, s.Log(), want)
 }
 
-// Rules: D24
 func TestStartup_SignalEndsTheWaitForTheDatabase(t *testing.T) {
 	t.Parallel()
 	for engine, url := range map[string]string{
@@ -74,7 +73,6 @@ func TestStartup_SignalEndsTheWaitForTheDatabase(t *testing.T) {
 	}
 }
 
-// Rules: D24
 func TestStartup_WaitingServerUsesTLS(t *testing.T) {
 	t.Parallel()
 	const cause = "connection refused"
@@ -98,7 +96,6 @@ func TestStartup_WaitingServerUsesTLS(t *testing.T) {
 	require.Contains(t, text, "not ready: the database is unreachable")
 }
 
-// Rules: D24
 func TestStartup_ServerWaitsForItsDatabase(t *testing.T) {
 	t.Parallel()
 	t.Run(EnginePostgres, func(t *testing.T) {

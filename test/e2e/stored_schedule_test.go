@@ -12,13 +12,11 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// Rules: SC6
 func TestStoredSchedules_OnTwoReplicas(t *testing.T) {
 	t.Parallel()
 	testStoredSchedules(t, 3, time.Second)
 }
 
-// Rules: SC6
 func TestStoredSchedule_TenThousandStoredSchedules_Torture(t *testing.T) {
 	need.FullSize(t, "stores 10,000 schedules and waits for four ticks of each")
 	testStoredSchedules(t, 10_000, 15*time.Second)

@@ -15,8 +15,6 @@ import (
 )
 
 // The CLI connects to one replica and must explain queues whose workers use another.
-//
-// Rules: M5, M6
 func TestStuckQueue_CLIExplainsStuckQueues(t *testing.T) {
 	need.Slow(t, "waits for the report of a killed replica to expire")
 	EachParallel(t, func(t *testing.T, db *Database) {

@@ -30,8 +30,6 @@ import (
 // Three replicas follow docs/guides/upgrade.md and change their certificate under load. Every
 // message must complete on its first attempt. On PostgreSQL and MySQL, they have 20 connections, a
 // backlog, and applications that enqueue by SQL.
-//
-// Rules: D7
 func TestUpgrade_RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparallel // its load would slow down other tests
 	need.Slow(t, "builds a second server")
 	next := buildNextRelease(t)

@@ -11,8 +11,6 @@ import (
 
 // A wait must end when another replica's worker completes the message, in a client transaction if
 // the engine uses SQL.
-//
-// Rules: M3
 func TestWait_AcrossReplicas(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		server, worker := db.Start(t), db.Start(t).Client(t)

@@ -98,8 +98,6 @@ func TestWaiting_EmptyWaitReturnsOK(t *testing.T) {
 
 // A timer must wake a waiting Claim request when a message's delay or lease expires. The message
 // must not arrive early, and its delivery must not depend on periodic polling.
-//
-// Rules: W3
 func TestWaiting_TimersWakeWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t, shortLeases, "--poll-interval=1s")
@@ -226,8 +224,6 @@ func startWaiters(t *testing.T, s *Server, queues []string, n int, repeats *atom
 
 // TestWaiting_AThousandWaiters checks that 1,000 Claim requests waiting on empty queues cause few SQL
 // statements. It then delivers one message to each request.
-//
-// Rules: W4
 func TestWaiting_AThousandWaiters(t *testing.T) {
 	SQLiteAndPostgres(t, func(t *testing.T, db *Database) {
 		for _, tc := range []struct {

@@ -39,8 +39,6 @@ const maxRSS = 300_000_000
 func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
 // Each attack runs against a new server with default limits, first without and then with a token.
-//
-// Rules: A11
 func TestHostile_Clients(t *testing.T) {
 	need.Slow(t, "sends gigabytes to a server")
 	if runtime.GOOS != "linux" {
@@ -76,8 +74,6 @@ func TestHostile_Clients(t *testing.T) {
 }
 
 // A burst of valid requests that together exceed --max-buffer-bytes must not close the connection.
-//
-// Rules: A11
 func TestHostile_BurstOfLargeRequests(t *testing.T) {
 	need.Slow(t, "sends 150 MB to a server")
 	a, _ := newAttacker(t)

@@ -104,7 +104,6 @@ func (a webAttacker) requireOnlyHostileNamed(limit string) {
 	require.False(a.t, found)
 }
 
-// Rules: A15
 func TestHTTP_StalledHTTPUploads(t *testing.T) {
 	a := newWebAttacker(t)
 	file, err := os.ReadFile(a.authFile)
@@ -143,7 +142,6 @@ func TestHTTP_StalledHTTPUploads(t *testing.T) {
 	a.requireServed()
 }
 
-// Rules: A15
 func TestHTTP_UnreadHTTPDownloads(t *testing.T) {
 	for _, route := range []string{"console", "API"} {
 		t.Run(route, func(t *testing.T) {

@@ -85,7 +85,6 @@ func (f *amqpFixture) source(t *testing.T, options string) string {
 		f.broker.Addr(), dbserver.BrokerUser, password, f.queue, options)
 }
 
-// Rules: OB10
 func TestAMQP_MessageIsPersistentAndHasItsProperties(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
@@ -101,7 +100,6 @@ func TestAMQP_MessageIsPersistentAndHasItsProperties(t *testing.T) {
 	assert.Equal(t, amqp091.Table{"X-Correlation-Id": "c1"}, got.Headers)
 }
 
-// Rules: OB10
 func TestAMQP_FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
@@ -140,7 +138,6 @@ func TestAMQP_FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	assert.Equal(t, 1, p.Accepted(), "no failure closed the connection")
 }
 
-// Rules: OB14
 func TestAMQP_UnboundRoutingKeyDoesNotBlockItsOrderingKey(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
@@ -158,7 +155,6 @@ func TestAMQP_UnboundRoutingKeyDoesNotBlockItsOrderingKey(t *testing.T) {
 	require.Equal(t, relay.CodeUnroutable, dead[0].GetReasonCode())
 }
 
-// Rules: OB10
 func TestAMQP_SendEndsWithItsContextWhileTheBrokerIsSilent(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
@@ -174,8 +170,6 @@ func TestAMQP_SendEndsWithItsContextWhileTheBrokerIsSilent(t *testing.T) {
 }
 
 // The alarm affects the whole broker, so this test is not parallel.
-//
-// Rules: OB10
 func TestAMQP_SendEndsWithItsContextDuringAResourceAlarm(t *testing.T) {
 	f := newAMQPFixture(t, nil)
 	s := f.sender(t, f.broker.Addr())
@@ -209,7 +203,6 @@ func TestAMQP_AuthenticationAndTLS(t *testing.T) {
 	assert.Equal(t, 1, f.state(t).Messages)
 }
 
-// Rules: IN5
 func TestAMQP_DefaultKeys(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
@@ -234,7 +227,6 @@ func TestAMQP_DefaultKeys(t *testing.T) {
 	assert.Zero(t, f.state(t).Messages, "every message was acknowledged")
 }
 
-// Rules: IN7
 func TestAMQP_SingleActiveConsumerKeepsOrder(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, amqp091.Table{"x-single-active-consumer": true})
@@ -255,8 +247,6 @@ func TestAMQP_SingleActiveConsumerKeepsOrder(t *testing.T) {
 }
 
 // RabbitMQ's default limit is 20. A lower one needs fewer reloads.
-//
-// Rules: IN7, RL7
 func TestAMQP_FullQueueDoesNotUseUpTheDeliveryLimit(t *testing.T) {
 	t.Parallel()
 	const limit, total = 3, 50

@@ -58,7 +58,7 @@ func TestClaims_OnlyCommittedTransactionsAreDelivered(t *testing.T) {
 	require.Equal(t, []string{"first", "second"}, e2e.Rows(t, application, "SELECT id FROM orders ORDER BY id"))
 }
 
-// Rules: OB1, OB2
+// Rules: OB1
 func TestClaims_AReplicaStoppedPastItsLeaseCausesADuplicateWithTheSameID(t *testing.T) {
 	t.Parallel()
 	s, storage := httpSink(t), e2e.Postgres(t).URL
@@ -85,7 +85,6 @@ func TestClaims_AReplicaStoppedPastItsLeaseCausesADuplicateWithTheSameID(t *test
 	require.Equal(t, 1, other.count(t, "queuebox_outbox_messages_reclaimed_total", `destination="out"`))
 }
 
-// Rules: RT2
 func TestClaims_ARouterStoppedPastItsLeaseCausesNoDuplicate(t *testing.T) {
 	t.Parallel()
 	const config = `routers: {events: {queue-settings: {lease: 4s}, routes: [{to: [copies]}]}}`

@@ -19,7 +19,7 @@ import (
 
 // Two replicas route keyed events from every kind of source to every kind of destination, while the
 // test kills replicas, brokers and the database. No event may be lost, first arrivals must be in key
-// order, and a duplicate must have the id of the original (IN1, IN7, RT2, RT3, OB1, OB2, OB4).
+// order, and a duplicate must have the id of the original (IN1, OB1).
 //
 // This test kills the shared brokers, so it does not run in parallel with other tests.
 func TestCrash_EverySourceToEveryDestinationThroughCrashes_Torture(t *testing.T) {

@@ -14,7 +14,6 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// Rules: RL9, RL10
 func TestEnvelope_PassesBetweenAllProtocols(t *testing.T) {
 	t.Parallel()
 	var zipped bytes.Buffer
@@ -80,7 +79,6 @@ func distinctArrivals(all []arrival) (distinct []arrival) {
 	return distinct
 }
 
-// Rules: RL9
 func TestEnvelope_KafkaRecordsKeepTheirKeyValueAndPartition(t *testing.T) {
 	t.Parallel()
 	from, to := newTopicFixture(t, 7), newTopicFixture(t, 7)

@@ -52,8 +52,6 @@ func (r *replica) awaitConnected(t *testing.T, want int) {
 }
 
 // The Kafka client reconnects without telling its user.
-//
-// Rules: M10
 func TestFaults_IdleKafkaSourceNoticesAnOutageAndItsEnd(t *testing.T) {
 	k := newTopicFixture(t, 1)
 	r := startReplica(t, e2e.SQLite(t).URL, k.source())
@@ -64,7 +62,6 @@ func TestFaults_IdleKafkaSourceNoticesAnOutageAndItsEnd(t *testing.T) {
 	r.awaitConnected(t, 1)
 }
 
-// Rules: M10
 func TestFaults_SourceWithoutItsTopicQueueOrStreamIsDisconnected(t *testing.T) {
 	t.Parallel()
 	k, q, n := newTopicFixture(t, 1), newAMQPQueue(t), newNATSFixture(t, natsBroker.get(t))
@@ -83,7 +80,6 @@ func TestFaults_SourceWithoutItsTopicQueueOrStreamIsDisconnected(t *testing.T) {
 	r.awaitConnected(t, 3)
 }
 
-// Rules: M10
 func TestFaults_KafkaDeletesUnreadRecords(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -134,7 +130,6 @@ func TestFaults_KafkaDeletesUnreadRecords(t *testing.T) {
 	}
 }
 
-// Rules: M10
 func TestFaults_JetStreamRemovesUnreadMessages(t *testing.T) {
 	t.Parallel()
 	js, config, sources := newNATSFixture(t, natsBroker.get(t)).js, "sources:\n", map[string]*natsFixture{}
@@ -175,7 +170,6 @@ func TestFaults_JetStreamRemovesUnreadMessages(t *testing.T) {
 	}
 }
 
-// Rules: M10
 func TestFaults_FilteredJetStreamConsumerReportsAPossibleLoss(t *testing.T) {
 	t.Parallel()
 	js, config, sources := newNATSFixture(t, natsBroker.get(t)).js, "sources:\n", map[string]*natsFixture{}
@@ -239,8 +233,6 @@ func TestFaults_FilteredJetStreamConsumerReportsAPossibleLoss(t *testing.T) {
 }
 
 // A burst leaves no trace that a periodic check could find once the source has caught up.
-//
-// Rules: M10
 func TestFaults_BurstOverflowsAFilteredJetStreamConsumer(t *testing.T) {
 	t.Parallel()
 	js, config, sources := newNATSFixture(t, natsBroker.get(t)).js, "sources:\n", map[string]*natsFixture{}
@@ -274,8 +266,6 @@ func TestFaults_BurstOverflowsAFilteredJetStreamConsumer(t *testing.T) {
 }
 
 // NATS treats a delivered message that it removes as acknowledged, and delivers the next one.
-//
-// Rules: M10
 func TestFaults_JetStreamRemovesMessagesThatWaitToBeStored(t *testing.T) {
 	t.Parallel()
 	js, config, sources := newNATSFixture(t, natsBroker.get(t)).js, "sources:\n", map[string]*natsFixture{}
@@ -354,8 +344,6 @@ scrape_configs: [{job_name: queuebox, static_configs: [{targets: [%q]}]}]`, targ
 }
 
 // The faults are on one replica, and the operator looks only at another.
-//
-// Rules: M10
 func TestFaults_ReachExplainTheConsoleAndAlerts(t *testing.T) {
 	t.Parallel()
 	var repaired atomic.Bool

@@ -90,7 +90,6 @@ func (k *topicFixture) source() string {
 	return fmt.Sprintf("sources: {in: {kafka: {brokers: [%q], topics: [%s], group: %[2]s, session-timeout: 6s}}}", k.broker.URL, k.name)
 }
 
-// Rules: OB9
 func TestKafka_PartitionsLikeJava(t *testing.T) {
 	t.Parallel()
 	// The results of BuiltInPartitioner.partitionForKey(key, 7) in kafka-clients 4.4.0.
@@ -108,7 +107,6 @@ func TestKafka_PartitionsLikeJava(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-// Rules: OB9
 func TestKafka_DeadLettersOnlyTheRejectedRecords(t *testing.T) {
 	t.Parallel()
 	small, large := newTopicFixture(t, 1, "max.message.bytes=4000", "cleanup.policy=compact"), newTopicFixture(t, 1)
@@ -145,7 +143,6 @@ func TestKafka_DeadLettersOnlyTheRejectedRecords(t *testing.T) {
 	require.Len(t, small.read(t, 30), 30)
 }
 
-// Rules: OB6
 func TestKafka_MissingTopicDoesNotHoldTheDestination(t *testing.T) {
 	t.Parallel()
 	k := newTopicFixture(t, 1)
@@ -163,7 +160,6 @@ func TestKafka_MissingTopicDoesNotHoldTheDestination(t *testing.T) {
 	r.await(t, 8, "queuebox_outbox_messages_total", `status="sent"`)
 }
 
-// Rules: OB14
 func TestKafka_MissingTopicFromATemplateDoesNotBlockItsOrderingKey(t *testing.T) {
 	t.Parallel()
 	k := newTopicFixture(t, 1)
@@ -178,8 +174,6 @@ func TestKafka_MissingTopicFromATemplateDoesNotBlockItsOrderingKey(t *testing.T)
 }
 
 // A recreated topic has a new id, and its offsets start again.
-//
-// Rules: IN5
 func TestKafka_TopicIsRecreated(t *testing.T) {
 	t.Parallel()
 	k := newTopicFixture(t, 1)
@@ -196,7 +190,6 @@ func TestKafka_TopicIsRecreated(t *testing.T) {
 	r.await(t, 2, "queuebox_inbox_messages_total", `status="stored"`)
 }
 
-// Rules: OB9
 func TestKafka_RecordInFlightTimesOut(t *testing.T) {
 	k := newTopicFixture(t, 1)
 	r := startReplica(t, e2e.SQLite(t).URL, k.destination("timeout: 500ms,", k.name))
@@ -216,7 +209,6 @@ func TestKafka_RecordInFlightTimesOut(t *testing.T) {
 	r.await(t, 2, "queuebox_outbox_messages_total", `status="sent"`)
 }
 
-// Rules: IN5
 func TestKafka_StoresEachCommittedRecordOnce(t *testing.T) {
 	t.Parallel()
 	k := newTopicFixture(t, 1)
@@ -245,7 +237,6 @@ func TestKafka_StoresEachCommittedRecordOnce(t *testing.T) {
 	}
 }
 
-// Rules: IN7
 func TestKafka_CommitsOnlyStoredRecords(t *testing.T) {
 	t.Parallel()
 	k, postgres := newTopicFixture(t, 2), dbserver.StartPostgres(t, dbserver.Options{})

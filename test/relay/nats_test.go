@@ -86,7 +86,6 @@ func natsTopicSender(t *testing.T, addr, options string) directSender {
 	return newDirectSender(t, nats.Protocol(), `url: "nats://%s", subject: "{{ topic }}", %s`, addr, options)
 }
 
-// Rules: OB11
 func TestNATS_JetStreamDiscardsARepeatedSend(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
@@ -100,7 +99,6 @@ func TestNATS_JetStreamDiscardsARepeatedSend(t *testing.T) {
 	assert.Equal(t, natsgo.Header{"Nats-Msg-Id": {d.ID}, "Content-Type": {"application/json"}}, got.Header)
 }
 
-// Rules: OB11
 func TestNATS_FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, dbserver.StartNATSWith(t, `no_auth_user: a
@@ -134,7 +132,6 @@ authorization: {users: [{user: a, permissions: {publish: {deny: "denied.>"}}}], 
 	core.expect(t, deliveryTo("allowed", ""), "sent", "")
 }
 
-// Rules: OB14
 func TestNATS_UserWhoMayNotListStreamsStillFindsASubjectUnroutable(t *testing.T) {
 	t.Parallel()
 	b := dbserver.StartNATSWith(t, `no_auth_user: a
@@ -143,8 +140,6 @@ authorization: {users: [{user: a, permissions: {publish: {deny: "$JS.API.STREAM.
 }
 
 // The mapping keeps the stream from answering, as if it had no leader.
-//
-// Rules: OB14
 func TestNATS_StreamThatExistsIsNeverUnroutable(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, dbserver.StartNATSWith(t, `no_auth_user: a
@@ -155,7 +150,6 @@ authorization: {users: [{user: a}], timeout: 30}`))
 	natsTopicSender(t, f.broker.Addr(), "").expect(t, deliveryTo("moved.a", ""), "retry", "the stream is unavailable")
 }
 
-// Rules: OB11
 func TestNATS_CoreNATSNeedsNoStreamOrSubscriber(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
@@ -170,7 +164,6 @@ func TestNATS_CoreNATSNeedsNoStreamOrSubscriber(t *testing.T) {
 	assert.Equal(t, "received", string(got.Data))
 }
 
-// Rules: OB11
 func TestNATS_FailedSendsAreNotBufferedForReconnection(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
@@ -256,7 +249,6 @@ func newNATSIdentity(t *testing.T, kind nkeys.PrefixByte, issuer *natsIdentity) 
 	return id, jwt + "." + encode(signature)
 }
 
-// Rules: IN5
 func TestNATS_KeyIdentifiesAMessageOfAStream(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))
@@ -279,7 +271,6 @@ func TestNATS_KeyIdentifiesAMessageOfAStream(t *testing.T) {
 	assert.Equal(t, map[string]string{"topic": f.name}, stored[0].GetAttributes())
 }
 
-// Rules: IN7
 func TestNATS_KeepsOrderAcrossReplicasByDefault(t *testing.T) {
 	t.Parallel()
 	f, db := newNATSFixture(t, natsBroker.get(t)), e2e.Postgres(t)
@@ -297,7 +288,6 @@ func TestNATS_KeepsOrderAcrossReplicasByDefault(t *testing.T) {
 	assert.Equal(t, 1, f.consumer(t).Config.MaxAckPending)
 }
 
-// Rules: IN7
 func TestNATS_MessagesStayInProgressWhileTheQueueIsFull(t *testing.T) {
 	t.Parallel()
 	f := newNATSFixture(t, natsBroker.get(t))

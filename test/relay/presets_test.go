@@ -38,7 +38,6 @@ func (s *signedRequest) send(t *testing.T, r *replica) (code int, body string) {
 	return resp.StatusCode, string(text)
 }
 
-// Rules: IN10
 func TestPresets_AgreeWithTheProvidersLibraries(t *testing.T) {
 	t.Parallel()
 	const wrong, old, current = "whsec_d3Jvbmcgc2VjcmV0", "whsec_b2xkIHNlY3JldCAg", "whsec_bmV3IHNlY3JldCAg"

@@ -15,7 +15,6 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// Rules: RL9
 func TestProperties_AMQPPropertiesReachWorkersAndDestinations(t *testing.T) {
 	t.Parallel()
 	from, to := newAMQPFixture(t, nil), newAMQPFixture(t, nil)
@@ -54,7 +53,6 @@ destinations: {in: {send-attributes: [%s], amqp: {%s, routing-key: %s}}}`, names
 	require.NotContains(t, got.Headers, "amqp-type")
 }
 
-// Rules: OB3
 func TestProperties_AMQPRefusesOnlyInvalidProperties(t *testing.T) {
 	t.Parallel()
 	f := newAMQPFixture(t, nil)
@@ -74,7 +72,6 @@ func TestProperties_AMQPRefusesOnlyInvalidProperties(t *testing.T) {
 	send("amqp-user-id", "another", "sent")
 }
 
-// Rules: RL9
 func TestProperties_KafkaTimestampAndRepeatedHeadersReachADestination(t *testing.T) {
 	t.Parallel()
 	from, to := newTopicFixture(t, 2), newTopicFixture(t, 1)
@@ -95,7 +92,6 @@ func TestProperties_KafkaTimestampAndRepeatedHeadersReachADestination(t *testing
 	}, r.messages(t, "out")[0].GetAttributes())
 }
 
-// Rules: RL9
 func TestProperties_NATSPositionAndRepeatedHeadersReachADestination(t *testing.T) {
 	t.Parallel()
 	from, to := newNATSFixture(t, natsBroker.get(t)), newNATSFixture(t, natsBroker.get(t))

@@ -419,7 +419,7 @@ func natsFeed(t *testing.T) *feed {
 	f.rewind = func() {
 		durable := uniqueName()
 		var err error
-		// JetStream keeps the order through redeliveries only with one pending acknowledgement (IN7).
+		// JetStream keeps the order through redeliveries only with one pending acknowledgement.
 		consumer, err = js.CreateConsumer(t.Context(), name, jetstream.ConsumerConfig{
 			Durable: durable, AckPolicy: jetstream.AckExplicitPolicy, MaxAckPending: 1, AckWait: 2 * time.Second,
 		})

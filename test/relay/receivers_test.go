@@ -31,7 +31,6 @@ func (f *feed) awaitAcknowledgements(t *testing.T, r *replica) {
 	require.True(t, acknowledged(), "the broker requeued an event")
 }
 
-// Rules: IN3, IN5, IN7
 func TestReceivers_RedeliveredEventsAreStoredOnceAndInKeyOrder(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
@@ -97,7 +96,6 @@ func TestReceivers_NothingIsAcknowledgedWhileTheDatabaseIsDown(t *testing.T) {
 	})
 }
 
-// Rules: IN8
 func TestReceivers_AnUnusableEventDoesNotBlockTheNextOne(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
@@ -119,7 +117,6 @@ func TestReceivers_AnUnusableEventDoesNotBlockTheNextOne(t *testing.T) {
 	})
 }
 
-// Rules: RL6, OB2
 func TestReceivers_TraceContextAndOriginPassThroughEveryStage(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {
@@ -137,6 +134,6 @@ destinations: {out: {send-attributes: [x-private], %s}}`, s.config))
 		require.Subset(t, got.headers, map[string]string{"tracestate": "vendor=1", "x-source": p.name, "x-message-key": "a"})
 		require.NotEmpty(t, got.headers["x-inbox-id"])
 		require.NotEmpty(t, got.headers["x-idempotency-key"])
-		require.NotContains(t, got.headers, "x-private", "IN6")
+		require.NotContains(t, got.headers, "x-private")
 	})
 }

@@ -25,7 +25,6 @@ func (r *replica) run(t *testing.T, args ...string) (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// Rules: IN9
 func TestRejected_OneCommandReplaysRejectedEvents(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {

@@ -9,7 +9,6 @@ import (
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
-// Rules: RL8
 func TestRollout_ReplicaWithoutARouteLeavesMessagesToTheOther(t *testing.T) {
 	t.Parallel()
 	db := e2e.Postgres(t)

@@ -57,7 +57,7 @@ func distinctBodies(t *testing.T, all []arrival) (bodies [][]byte) {
 
 // This test freezes the shared brokers, so it does not run in parallel with other tests.
 //
-// Rules: OB1, OB4
+// Rules: OB1
 //
 //nolint:tparallel // see above
 func TestSenders_CompletionFollowsTheAcknowledgementAndKeysStayInOrder(t *testing.T) {
@@ -87,7 +87,6 @@ func TestSenders_CompletionFollowsTheAcknowledgementAndKeysStayInOrder(t *testin
 	})
 }
 
-// Rules: OB2, OB3
 func TestSenders_BodyAndHeadersArrive(t *testing.T) {
 	t.Parallel()
 	eachProtocol(t, func(t *testing.T, p protocol) {

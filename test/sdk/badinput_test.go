@@ -67,7 +67,7 @@ func rejectedSettlement(s *scenario) {
 		s.requireInvalidFollowUp(bad[0])
 		s.requireDroppedResult(bad[1])
 		s.requireDroppedResult(bad[2])
-		s.Len(next.messages(), 2, "K11: a dropped result keeps its follow-ups")
+		s.Len(next.messages(), 2, "a dropped result keeps its follow-ups")
 	})
 }
 
@@ -105,7 +105,7 @@ func errorCauses(s *scenario) {
 
 // requireDroppedResult checks that a message completes without its result, and returns the cause.
 func (s *scenario) requireDroppedResult(id string) string {
-	m := s.ends("K11: work completes even if its result cannot be stored", "COMPLETED", id)
+	m := s.ends("work completes even if its result cannot be stored", "COMPLETED", id)
 	s.Equal("result_dropped", m.GetReasonCode(), "a dropped result is reported")
 	s.NotEmpty(m.GetLastError(), "the cause is stored")
 	s.Empty(m.GetResult())
@@ -117,7 +117,7 @@ func droppedResults(s *scenario) {
 	s.besideNeighbor(func(*driver) {
 		id := s.enqueue(followUp(next.queue, obj{"data": 1}), step("return_invalid"))
 		cause := s.requireDroppedResult(id)
-		s.Len(next.messages(), 1, "K11: a dropped result keeps its follow-ups")
+		s.Len(next.messages(), 1, "a dropped result keeps its follow-ups")
 		s.Contains(s.requireDroppedResult(s.enqueue(step("return_nan"))), "price", "the error names the value's path")
 
 		producer := s.connect()
@@ -137,7 +137,7 @@ func (s *scenario) conflictingFollowUp() obj {
 
 // requireInvalidFollowUp checks that a message neither completes without its follow-up nor runs again.
 func (s *scenario) requireInvalidFollowUp(id string) {
-	m := s.ends("K11: a follow-up that can never be stored dead-letters its message", "DEAD after REJECTED", id)
+	m := s.ends("a follow-up that can never be stored dead-letters its message", "DEAD after REJECTED", id)
 	s.Equal("invalid_follow_up", m.GetReasonCode())
 	s.NotEmpty(m.GetLastError(), "the cause is stored")
 }

@@ -47,8 +47,8 @@ func handles(s *scenario) {
 		d.ok("settle", obj{"id": ids[i], "action": c.action})
 		s.Equal(c.want, state(s.message(ids[i])), "a settlement is stored when its call returns")
 	}
-	d.fails("K5: a handle is settled once", "settle", obj{"id": ids[0], "action": "retry"})
-	s.NotContains(s.sent(ids[0]), "Retry", "K5: a second settlement is a local error")
+	d.fails("a handle is settled once", "settle", obj{"id": ids[0], "action": "retry"})
+	s.NotContains(s.sent(ids[0]), "Retry", "a second settlement is a local error")
 
 	lost := obj{"id": ids[4], "action": "complete"}
 	s.revoke(ids[4])
@@ -113,8 +113,8 @@ func claimResponseLost(s *scenario) {
 		claims = find[*pb.ClaimRequest](s.proxy.frames()...)
 		return len(claims) >= 2
 	})
-	s.NotEmpty(claims[0].GetClaimId(), "K6: a claim has a claim_id")
-	s.Equal(claims[0].GetClaimId(), claims[1].GetClaimId(), "K6: a retry reuses the claim_id")
+	s.NotEmpty(claims[0].GetClaimId(), "a claim has a claim_id")
+	s.Equal(claims[0].GetClaimId(), claims[1].GetClaimId(), "a retry reuses the claim_id")
 	s.completes("a lost Claim response costs no attempt", id)
 	s.completes("the next claim has a new claim_id", s.enqueue())
 }

@@ -107,7 +107,7 @@ func stuckWorker(s *scenario) {
 	first := s.enqueue(firstGate)
 	s.timesOut(first)
 	time.Sleep(stopTimeout + quietPeriod)
-	s.True(d.ok("status").Healthy, "K16: a worker with a free slot is healthy")
+	s.True(d.ok("status").Healthy, "a worker with a free slot is healthy")
 
 	second := s.enqueue(never)
 	s.timesOut(second)
@@ -115,7 +115,7 @@ func stuckWorker(s *scenario) {
 	d.awaitLog("stuck", first, second)
 	openFirst()
 	d.awaitStatus("running")
-	s.completes("K16: a worker recovers when a handler returns", s.enqueue())
+	s.completes("a worker recovers when a handler returns", s.enqueue())
 	s.Empty(d.events("failed", ""), "a stuck worker has not failed")
 }
 
@@ -130,7 +130,7 @@ func stuckForeground(s *scenario) {
 	d.awaitLog("stuck", id)
 	time.Sleep(stopTimeout + quietPeriod)
 	open()
-	s.completes("K16: a library does not end its process", s.enqueue())
+	s.completes("a library does not end its process", s.enqueue())
 }
 
 // freshContext runs the jobs one after another, so that they can share a thread.

@@ -1,5 +1,5 @@
 // Package sdk tests the built and installed SDKs. Its tests run only with -sdk or -driver; see
-// docs/internals/sdk-conformance.md.
+// docs/internals/write-a-client.md.
 package sdk
 
 import (

@@ -84,11 +84,11 @@ func enqueueResponseLost(s *scenario) {
 	}
 	keyless := obj{"data": 1}
 	o := lose(d, keyless)
-	s.Nil(o.Error, "K12: an enqueue without a key is retried with a generated one")
+	s.Nil(o.Error, "an enqueue without a key is retried with a generated one")
 	s.False(o.OK.Duplicate, "a generated key reports no duplicate")
 	s.Regexp(`^auto-[0-9a-f]{30,}$`, s.message(o.OK.ID).GetIdempotencyKey())
 	o = lose(d, keyed("a"), keyless, keyless)
-	s.Nil(o.Error, "K12: a batch is retried with generated keys")
+	s.Nil(o.Error, "a batch is retried with generated keys")
 	s.Equal([]bool{true, false, false}, []bool{o.OK.Results[0].Duplicate, o.OK.Results[1].Duplicate, o.OK.Results[2].Duplicate},
 		"a generated key reports no duplicate")
 

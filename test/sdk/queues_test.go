@@ -115,7 +115,7 @@ func (s *scenario) requireProducerDeclares(d *driver, op string, fields ...obj) 
 		return errUnavailable
 	})
 	d.ok(op, merge(withData(1), fields...), obj{"queue": fresh.queue, "settings": everySetting()})
-	s.False(abandoned.Load(), "K12: an enqueue does not wait for its declaration")
+	s.False(abandoned.Load(), "an enqueue does not wait for its declaration")
 	close(enqueued)
 	s.until("the declaration to be repeated", func() bool { return slices.ContainsFunc(s.proxy.frames(), has[*pb.DeclareQueueResponse]) })
 	fresh.requireEverySetting("every setting is declared")

@@ -69,7 +69,7 @@ func (d *driver) requireUnhandled(id string) string {
 	s := d.s
 	s.until("a settlement", func() bool { return s.firstToken(id) != "" && len(s.sent(id)) > 0 })
 	s.Equal("Release", s.sent(id)[0], "an unknown task is released")
-	s.Empty(d.events("started", id), "K15: no other handler runs an unknown task")
+	s.Empty(d.events("started", id), "no other handler runs an unknown task")
 	for _, r := range find[*pb.ReleaseRequest](s.proxy.frames()...) {
 		s.NotEmpty(r.GetUnhandledError(), "the release says that the message is unhandled")
 	}
@@ -110,7 +110,7 @@ func anyTask(s *scenario) {
 	handlers := map[string]string{s.enqueueTask("email"): "email", s.enqueueTask("refund"): "*", s.enqueue(): ""}
 	d := s.workOnTasks([]string{"*", "email"})
 	for id, handler := range handlers {
-		s.completes("K15: * handles the tasks that have no handler", id)
+		s.completes("* handles the tasks that have no handler", id)
 		s.Equal(handler, d.await("started", id).Task, "* receives only the tasks that have no handler")
 	}
 	e := s.connect().fails("* is not the name of a task", "enqueue", withData(1, obj{"task": "*"}))
@@ -126,5 +126,5 @@ func taskTimeouts(s *scenario) {
 	s.workOnTasks([]string{"export", "ping", "report"}, obj{"task_timeouts_ms": timeouts}).await("started", long...)
 	s.timesOut(s.enqueueTask("ping", gate))
 	open()
-	s.completes("K15: each task keeps its timeout", long...)
+	s.completes("each task keeps its timeout", long...)
 }

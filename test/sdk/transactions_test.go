@@ -169,7 +169,7 @@ func transactionComplete(s *scenario) {
 	s.renews("renewals continue after a rollback", throws)
 	open()
 	s.Contains(s.retried("an error after a rollback retries", throws), "handler failed")
-	s.Contains(s.retried("K11: returning after a rollback retries", returns), "rolled back")
+	s.Contains(s.retried("returning after a rollback retries", returns), "rolled back")
 	s.Empty(s.message(returns).GetResult(), "a result that was rolled back is not stored")
 }
 

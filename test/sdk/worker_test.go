@@ -56,7 +56,7 @@ func followUps(s *scenario) {
 }
 
 func followUpWaitsForRoom(s *scenario) {
-	const rule = "K11: a refused completion keeps its claim"
+	const rule = "a refused completion keeps its claim"
 	next := s.on("next")
 	s.must(s.api.Admin.CreateQueue(s.t.Context(), &pb.CreateQueueRequest{Queue: &pb.Queue{Queue: next.queue, MaxMessages: new(int64(1))}}))
 	filler := next.enqueue()

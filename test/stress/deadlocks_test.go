@@ -12,7 +12,7 @@ import (
 var deadlockText = regexp.MustCompile(`(?i).*(deadlock|error (1213|1467)).*`)
 
 // checkDeadlocks searches the logs for deadlocks. A caller sees only UNAVAILABLE, but its replica logs
-// the cause. PostgreSQL must have none at all, whereas InnoDB has a few that replicas retry (D2).
+// the cause. PostgreSQL must have none at all, whereas InnoDB has a few that replicas retry.
 func (r *run) checkDeadlocks() {
 	for _, text := range r.logs() {
 		if at := firstDeadlock(text, r.excused); at >= 0 {

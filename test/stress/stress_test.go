@@ -42,7 +42,7 @@ func TestStress(t *testing.T) {
 			} else if *length > time.Minute {
 				// InnoDB counts deadlocks for the whole server. Short runs share the server with
 				// other tests, so check only long runs. Unique index checks lock adjacent entries
-				// and cause a few deadlocks (D2). A wrong lock order would cause hundreds.
+				// and cause a few deadlocks. A wrong lock order would cause hundreds.
 				require.LessOrEqual(t, deadlocks, messages/500, "deadlocks")
 			}
 		})

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -370,19 +369,17 @@ func shapeOf(command string) string {
 	return strings.Join(words, " ")
 }
 
-// documentedCommands returns the commands of the runbooks and the troubleshooting guide by shape.
+// documentedCommands returns the commands of the troubleshooting guide by shape.
 func documentedCommands(t *testing.T) map[string][]string {
 	t.Helper()
 	byShape := map[string][]string{}
 	pattern := regexp.MustCompile("`(queuebox-server\\s[^`]+)`|(?m)^(queuebox-server .*)")
-	for _, name := range []string{"runbooks.md", "troubleshoot.md"} {
-		text, err := os.ReadFile(filepath.Join("../../../docs/guides", name))
-		require.NoError(t, err)
-		for _, match := range pattern.FindAllStringSubmatch(string(text), -1) {
-			command := match[1] + match[2]
-			if shape := shapeOf(command); !slices.Contains(byShape[shape], command) {
-				byShape[shape] = append(byShape[shape], command)
-			}
+	text, err := os.ReadFile("../../../docs/guides/troubleshoot.md")
+	require.NoError(t, err)
+	for _, match := range pattern.FindAllStringSubmatch(string(text), -1) {
+		command := match[1] + match[2]
+		if shape := shapeOf(command); !slices.Contains(byShape[shape], command) {
+			byShape[shape] = append(byShape[shape], command)
 		}
 	}
 	return byShape

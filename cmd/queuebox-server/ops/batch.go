@@ -67,6 +67,10 @@ type batchCancelCmd struct {
 	Yes bool `short:"y" help:"Skip the confirmation prompt."`
 }
 
+func (*batchCancelCmd) Help() string {
+	return "The command exits with 1 if you lack the producer role on the queue of a callback or member."
+}
+
 // Run cancels a batch, and shows it. It fails if it had to leave the members of some queue alone.
 func (c *batchCancelCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {

@@ -18,6 +18,10 @@ type cancelCmd struct {
 	connection
 }
 
+func (*cancelCmd) Help() string {
+	return "The worker of a running message may still complete it. With a filter, the command needs the admin role."
+}
+
 // Run cancels the named messages, or the unfinished messages that match the filter.
 func (c *cancelCmd) Run(e *Env, k *kong.Context) error {
 	if len(c.MessageIDs) > 0 || c.IdempotencyKey != "" {

@@ -23,9 +23,10 @@ type completionCmd struct {
 
 // Help returns the command's detailed help.
 func (completionCmd) Help() string {
-	return "bash: eval \"$(queuebox-server completion bash)\"\n\n" +
-		"zsh, after compinit: source <(queuebox-server completion zsh)\n\n" +
-		"fish: queuebox-server completion fish | source"
+	return "Put queuebox-server on your PATH, and add one of these lines to your shell's startup file:\n\n" +
+		"    eval \"$(queuebox-server completion bash)\"\n" +
+		"    source <(queuebox-server completion zsh)  # after compinit\n" +
+		"    queuebox-server completion fish | source"
 }
 
 // Run prints the script that makes a shell call CompleteCommand for completions. It does not use

@@ -13,6 +13,11 @@ type explainCmd struct {
 	connection
 }
 
+func (*explainCmd) Help() string {
+	return "The command exits with 0 even if it finds a problem. In the JSON output, each finding has a boolean " +
+		"'problem' field."
+}
+
 // Run prints the reasons why messages are not being claimed.
 func (c *explainCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {

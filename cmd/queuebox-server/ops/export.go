@@ -26,6 +26,10 @@ type exportCmd struct {
 	connection
 }
 
+func (*exportCmd) Help() string {
+	return "The command needs the admin role. It writes one Message of the API on each line, oldest first."
+}
+
 // Run writes the messages that match the filter, one on each line.
 func (c *exportCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {

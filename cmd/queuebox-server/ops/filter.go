@@ -22,7 +22,7 @@ import (
 type filterFlags struct {
 	Status          []string          `group:"Filter" placeholder:"STATUS" enum:"ready,scheduled,retrying,blocked,running,lease-expired,completed,dead,cancelled" help:"Match any of these statuses: ready, scheduled, retrying, blocked, running, lease-expired, completed, dead, cancelled."`
 	State           []string          `group:"Filter" placeholder:"STATE" enum:"pending,processing,completed,dead,cancelled" help:"Match any of these states: pending, processing, completed, dead, cancelled."`
-	Search          *string           `group:"Filter" placeholder:"WORDS" help:"Match a message ID, or words in the keys, attributes, last error and, if you may read it, the payload."`
+	Search          *string           `group:"Filter" placeholder:"WORDS" help:"Match a message ID, or words in the keys, attributes, last error and, if you may read it, the payload. Case is ignored."`
 	Task            *string           `group:"Filter" placeholder:"NAME" help:"Match a task."`
 	ErrorGroup      *string           `group:"Filter" placeholder:"ID" help:"Match the dead messages of a group that 'messages errors' lists."`
 	DeadReason      []string          `group:"Filter" placeholder:"REASON" enum:"rejected,attempts-exhausted,lease-expired,expired,idempotency-key-reused" help:"Match any of these dead reasons: rejected, attempts-exhausted, lease-expired, expired, idempotency-key-reused."`

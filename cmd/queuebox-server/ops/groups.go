@@ -30,6 +30,10 @@ type groupsListCmd struct {
 	connection
 }
 
+func (*groupsListCmd) Help() string {
+	return "ADMITTED counts the messages that hold a slot, and WAITING those that are due and have none."
+}
+
 // Run lists the queue's largest groups.
 func (c *groupsListCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {

@@ -31,6 +31,10 @@ type importCmd struct {
 	connection
 }
 
+func (*importCmd) Help() string {
+	return "The command needs the admin role. It skips the messages that the queue already has."
+}
+
 // Run imports the lines in order, up to the first that fails. It skips the callbacks that may still
 // run, and then fails at the end.
 func (c *importCmd) Run(e *Env) error {

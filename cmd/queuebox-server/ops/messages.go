@@ -332,6 +332,11 @@ type messagesRevokeCmd struct {
 	connection
 }
 
+func (*messagesRevokeCmd) Help() string {
+	return "The command prints the claim's --claim-time. With that flag it never revokes a later claim, so it is safe " +
+		"to repeat."
+}
+
 // Run revokes a claim and prints the updated message.
 func (c *messagesRevokeCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {

@@ -294,7 +294,7 @@ func TestMessages_JSONOutputIsDeterministic(t *testing.T) {
 	require.Contains(t, string(first), fmt.Sprintf("%q:{%q:%q,%q:%q}", "attributes", "a", "1", "b", "2"))
 }
 
-// Rules: M1, M2
+// Rules: M2
 func TestMessages_FindByKeyOrAttribute(t *testing.T) {
 	b := serve(t)
 	id := b.object("enqueue", "jobs", "--payload=x", "--idempotency-key=order-17", "--attribute=customer=a;b", "--delay=1d")["messageId"].(string)

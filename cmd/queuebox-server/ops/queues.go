@@ -235,6 +235,10 @@ type queuesDeleteCmd struct {
 	connection
 }
 
+func (*queuesDeleteCmd) Help() string {
+	return "Stop the producers first: by default, the next enqueue creates the queue again with default settings."
+}
+
 // Run deletes a queue. It requires confirmation unless --yes was given.
 func (c *queuesDeleteCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {

@@ -16,6 +16,12 @@ type ReplayRejectedCmd struct {
 	connection
 }
 
+// Help returns the details that --help shows.
+func (*ReplayRejectedCmd) Help() string {
+	return "The command needs the operator role. It is safe to interrupt and to repeat, and exits with 1 if an event " +
+		"is rejected again."
+}
+
 // Run replays the events. It fails if any event is rejected again.
 func (c *ReplayRejectedCmd) Run(e *Env) error {
 	if err := c.check(); err != nil {

@@ -8,7 +8,6 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Rules: OB12
 func TestReplay(t *testing.T) {
 	b := serve(t)
 	completeNext := func() string {

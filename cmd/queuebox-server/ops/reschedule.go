@@ -20,6 +20,12 @@ type rescheduleCmd struct {
 	connection
 }
 
+func (*rescheduleCmd) Help() string {
+	return "The command makes retrying messages due now, and scheduled ones if you pass --status=scheduled, --id or " +
+		"--allow-earlier. With --delay or --at, it postpones them instead. It skips a message that would expire " +
+		"before the new time."
+}
+
 // Run reschedules the pending messages that match the filter.
 func (c *rescheduleCmd) Run(e *Env, k *kong.Context) error {
 	delay, err := c.delayMillis()

@@ -6,7 +6,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Rules: M4
 func TestReschedule(t *testing.T) {
 	b := serve(t)
 	b.fill(1000)

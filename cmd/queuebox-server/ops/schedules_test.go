@@ -27,7 +27,6 @@ func TestSchedule_ErrorsNameFlags(t *testing.T) {
 	}
 }
 
-// Rules: SC11
 func TestSchedule_ShowsItsOwnerAndSuspension(t *testing.T) {
 	fields := scheduleFields(&queueboxv1.Schedule{Owner: "ann", Suspended: true, LastError: "no role"}, "", time.Now())
 	require.Subset(t, fields, [][2]string{{"owner", "ann"}, {"next run", "suspended"}, {"last error", "no role"}})

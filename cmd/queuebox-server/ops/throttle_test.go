@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// Rules: A10
 func TestThrottle_ThrottledCallIsRetriedWithinTheTimeout(t *testing.T) {
 	redrive := func(delay time.Duration) error {
 		st, err := status.New(codes.ResourceExhausted, "limit").WithDetails(

@@ -8,7 +8,6 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Rules: M3
 func TestWait_ExitCodes(t *testing.T) {
 	b := serve(t)
 	requireExit := func(code int, output string, args ...string) {

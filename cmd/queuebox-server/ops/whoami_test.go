@@ -14,7 +14,6 @@ import (
 	"github.com/queuebox/queuebox/server/authn"
 )
 
-// Rules: A20
 func TestWhoami_Command(t *testing.T) {
 	require.Regexp(t, `^principal +none; .*\ngrants +admin:\*\nlimits +none\n$`, serve(t).ok("whoami"))
 

@@ -259,8 +259,6 @@ func TestAccess_OperatorRetriesRefusedMessagesButCannotDiscardThem(t *testing.T)
 }
 
 // The test covers every field of auth.Limits, so that WhoAmI cannot omit a new one.
-//
-// Rules: A20
 func TestAccess_WhoAmIReportsTheLimitsInEffect(t *testing.T) {
 	all := func(n int) (l auth.Limits) {
 		for _, field := range reflect.ValueOf(&l).Elem().Fields() {

@@ -31,7 +31,7 @@ const (
 	maxPrincipalLabels = 200
 )
 
-// auditLog records admin actions and rejected requests (A9).
+// auditLog records admin actions and rejected requests.
 type auditLog struct {
 	log    *slog.Logger
 	origin func(context.Context) (peer, requestID string)
@@ -70,9 +70,13 @@ func rejectionOutcome(r api.Reason) string {
 func newAuditLog(cfg *Config, m *telemetry.Metrics) *auditLog {
 	return &auditLog{
 		log: cfg.AuditLogger, origin: cfg.Origin,
-		events: m.Enum("queuebox_audit_events_total", "Admin actions and rejected requests, including those suppressed in the audit log.",
+		events: m.Enum("queuebox_audit_events_total",
+			"[STABLE] Events for the audit log, including those that it suppresses: `ok`, `failed`, `unauthenticated`, "+
+				"`denied` or `limited`.",
 			"outcome", "ok", "failed", "unauthenticated", "denied", "limited"),
-		refusals: m.Vec("queuebox_principal_refusals_total", "Requests refused and connections closed because a principal reached a limit.", "principal", "limit"),
+		refusals: m.Vec("queuebox_principal_refusals_total",
+			"Requests refused and connections closed because a principal reached a limit or its share of a resource. "+
+				"After 200 principals, the rest count as `(other)`.", "principal", "limit"),
 		labelled: map[string]bool{}, rejections: map[rejectionKey]*rejectionLog{},
 	}
 }
@@ -168,7 +172,7 @@ func (ac *Control) AuthenticationFailed(ctx context.Context, action, cause strin
 	ac.auditLog.rejected(ctx, nil, action, "", api.ReasonUnauthenticated, cause)
 }
 
-// countRefusal counts a refusal under the principal's name and the limit that it reached (A16).
+// countRefusal counts a refusal under the principal's name and the limit that it reached.
 func (a *auditLog) countRefusal(p *auth.Principal, limit string) {
 	name := AuditText(p.Owner())
 	a.mu.Lock()

@@ -19,7 +19,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Rules: A9
 func TestAuditLog_FloodIsSummarized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
@@ -51,7 +50,6 @@ func TestAuditLog_FloodIsSummarized(t *testing.T) {
 	})
 }
 
-// Rules: A9
 func TestAuditLog_OnePrincipalsFloodDoesNotHideAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder

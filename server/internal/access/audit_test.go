@@ -20,7 +20,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Rules: A9
 func TestAudit_Records(t *testing.T) {
 	var log strings.Builder
 	transport := replica.Transport{Origin: func(context.Context) (string, string) { return "host:1", "r" }}
@@ -61,7 +60,6 @@ func TestAudit_Records(t *testing.T) {
 	require.Empty(t, log.String())
 }
 
-// Rules: A9
 func TestAudit_FollowsTheDataReturned(t *testing.T) {
 	var log strings.Builder
 	h, ctx := replicatest.New(t, replicatest.LongWaits, func(c *options.Options) { c.AuditLogger = slog.New(slog.NewTextHandler(&log, nil)) }), t.Context()

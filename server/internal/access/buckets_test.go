@@ -11,7 +11,6 @@ import (
 	"github.com/queuebox/queuebox/server/auth"
 )
 
-// Rules: A10
 func TestBuckets_WaitFollowsTheCurrentRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &principalLimits{now: time.Now, byName: map[string]*usage{}}
@@ -27,7 +26,6 @@ func TestBuckets_WaitFollowsTheCurrentRate(t *testing.T) {
 	})
 }
 
-// Rules: A10
 func TestBuckets_IdlePrincipalsAreForgotten(t *testing.T) {
 	now := time.Now()
 	l := &principalLimits{defaults: auth.Limits{Rate: 1, Streams: 1}, now: func() time.Time { return now }, byName: map[string]*usage{}}

@@ -127,7 +127,6 @@ func (h *tenants) list(ctx context.Context, c access.Caller, _ int) error {
 	return err
 }
 
-// Rules: A15, A16
 func TestIsolation_ScansLeaveConnectionsForOthers(t *testing.T) {
 	h := newTenants(t)
 	require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), h.a, storage.NewMessage{Queue: "a"})))
@@ -166,7 +165,6 @@ func TestIsolation_SlowSearchesDoNotHoldUpTheirPrincipalsExplanation(t *testing.
 	require.NoError(t, replicatest.ErrorOf(h.ExplainQueue(t.Context(), h.a, "a2")))
 }
 
-// Rules: A15
 func TestIsolation_BlockedLookupIsNotSharedWithAnotherPrincipal(t *testing.T) {
 	h := newTenants(t)
 	await := h.block(faults.GetQueue, 1)
@@ -196,7 +194,6 @@ func TestIsolation_BlockedLookupIsNotSharedWithAnotherPrincipal(t *testing.T) {
 	h.requireOtherWorks()
 }
 
-// Rules: A15
 func TestIsolation_FollowUpsLeaveTheirLaneToOthers(t *testing.T) {
 	h := newTenants(t)
 	var claims []api.ClaimRef
@@ -212,7 +209,6 @@ func TestIsolation_FollowUpsLeaveTheirLaneToOthers(t *testing.T) {
 	h.requireOtherWorks(storage.NewMessage{Queue: "b"})
 }
 
-// Rules: A15
 func TestIsolation_LockWaitsLeaveTheirLaneToOthers(t *testing.T) {
 	h := newTenants(t)
 	h.claimed(h.a, storage.NewMessage{Queue: "a"})
@@ -241,7 +237,6 @@ func TestIsolation_LockWaitsLeaveTheirLaneToOthers(t *testing.T) {
 
 func (h *tenants) queued(lane string) int { return int(h.Scrape()["batch_waiting "+lane]) }
 
-// Rules: A15
 func TestIsolation_FullBatchQueueRefusesOnlyItsPrincipal(t *testing.T) {
 	h := newTenants(t)
 	h.claimed(h.a, storage.NewMessage{Queue: "a"})
@@ -257,7 +252,6 @@ func TestIsolation_FullBatchQueueRefusesOnlyItsPrincipal(t *testing.T) {
 	h.Eventually("the lane accepts the other principal", func() bool { return h.queued("enqueue_ordered") == 10*api.MaxBatchItems+1 })
 }
 
-// Rules: A15
 func TestIsolation_WaitersAndStreamsLeaveRoomForOthers(t *testing.T) {
 	h := newTenants(t, func(c *options.Options) { c.MaxWaiters, c.PrincipalLimits.Streams = 8, 2 })
 	h.claimed(h.a, storage.NewMessage{Queue: "a"})
@@ -273,7 +267,6 @@ func TestIsolation_WaitersAndStreamsLeaveRoomForOthers(t *testing.T) {
 	h.OpenPipe(h.b).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
 }
 
-// Rules: A15
 func TestIsolation_ConfiguredLimitOverridesTheShareOfWaiters(t *testing.T) {
 	for name, test := range map[string]struct {
 		own, defaults auth.Limits
@@ -296,7 +289,6 @@ func TestIsolation_ConfiguredLimitOverridesTheShareOfWaiters(t *testing.T) {
 	}
 }
 
-// Rules: A15
 func TestIsolation_StreamMemoryLeavesRoomForOthers(t *testing.T) {
 	h := newTenants(t, func(c *options.Options) { c.MaxStreamBytes = 8 << 20 })
 	large := func(queue string) *broker.HeartbeatRequest {
@@ -316,8 +308,6 @@ func TestIsolation_StreamMemoryLeavesRoomForOthers(t *testing.T) {
 }
 
 // The calls of "a" wait for real locks, so each of them occupies one of the pool's connections.
-//
-// Rules: A15
 func TestIsolation_SmallPostgresPool(t *testing.T) {
 	url, ctx := testdb.Postgres(t), t.Context()
 	store, err := postgres.Open(ctx, postgres.Config{URL: url, Migrate: true, MaxConns: 5})
@@ -357,8 +347,6 @@ func TestIsolation_SmallPostgresPool(t *testing.T) {
 }
 
 // A principal could otherwise fill its share of connections to keep a new queue from being counted.
-//
-// Rules: A17
 func TestIsolation_RecordingACreatorNeedsNoneOfItsShare(t *testing.T) {
 	charged := make(chan string, 1)
 	h := replicatest.New(t, func(c *options.Options) {

@@ -15,7 +15,6 @@ import (
 	"github.com/queuebox/queuebox/server/options"
 )
 
-// Rules: A10
 func TestLimits_ThrottledWorkerKeepsItsLeases(t *testing.T) {
 	h, ctx := limited(t, auth.Limits{Rate: 0.25}), t.Context()
 	h.Add(2)
@@ -45,7 +44,6 @@ func TestLimits_ThrottledWorkerKeepsItsLeases(t *testing.T) {
 	}
 }
 
-// Rules: A10
 func TestLimits_StreamRequestsHaveTheirOwnBudget(t *testing.T) {
 	h := limited(t, auth.Limits{Rate: 1e-6})
 	h.Add(1)
@@ -54,7 +52,6 @@ func TestLimits_StreamRequestsHaveTheirOwnBudget(t *testing.T) {
 	require.Equal(t, access.MinLeaseRate-2, h.Access.Tokens(c.Principal, access.StreamRequestBudget))
 }
 
-// Rules: A10
 func TestLimits_WaitersAndStreams(t *testing.T) {
 	h := limited(t, auth.Limits{Waiters: 1, Streams: 1})
 	c, larger := h.Principal("w", "worker:q"), h.Principal("larger", "worker:q")

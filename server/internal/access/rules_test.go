@@ -10,7 +10,6 @@ import (
 	_ "github.com/queuebox/queuebox/gen/queuebox/v1" // registers the services
 )
 
-// Rules: A15
 func TestRules_EveryRPCHasAResourceClass(t *testing.T) {
 	classified := map[string]bool{}
 	for a, rule := range rules[1:] {

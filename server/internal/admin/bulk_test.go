@@ -289,7 +289,6 @@ func TestBulk_AccountNamesSkippedMessages(t *testing.T) {
 	})
 }
 
-// Rules: M4
 func TestBulk_PostponingMakesNothingEarlier(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		const month = 30 * 24 * time.Hour

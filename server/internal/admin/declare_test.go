@@ -44,7 +44,6 @@ func values(q storage.Queue) storage.QueueSettings {
 	return q.QueueSettings
 }
 
-// Rules: I8
 func TestDeclare_DeclarationReplacesTheEarlierOne(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -66,7 +65,6 @@ func TestDeclare_DeclarationReplacesTheEarlierOne(t *testing.T) {
 	}
 }
 
-// Rules: I9
 func TestDeclare_OperatorBeatsADeclarationUntilTheSettingIsReset(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -87,7 +85,6 @@ func TestDeclare_OperatorBeatsADeclarationUntilTheSettingIsReset(t *testing.T) {
 	})
 }
 
-// Rules: I9
 func TestDeclare_EditedResponseGivesTheOperatorOnlyWhatChanged(t *testing.T) {
 	h := replicatest.New(t)
 	q := declareQueue(h, "q", api.Settings{MaxAttempts: new(int32(2)), MaxInFlight: new(int32(3))}).Queue
@@ -105,7 +102,6 @@ func TestDeclare_EditedResponseGivesTheOperatorOnlyWhatChanged(t *testing.T) {
 	require.Equal(t, owners, api.OwnersOf(&q.QueueSettings))
 }
 
-// Rules: I9
 func TestDeclare_DeclaredValueYieldsToAnOperatorsBound(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -120,7 +116,6 @@ func TestDeclare_DeclaredValueYieldsToAnOperatorsBound(t *testing.T) {
 	require.Equal(t, time.Minute, declareQueue(h, "q", api.Settings{}).Queue.DefaultLease, "the default is below the minimum")
 }
 
-// Rules: I8
 func TestDeclare_ProducerThatDoesNotDeferDeclaresOnlyAMissingQueue(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -148,7 +143,6 @@ func declareAsProducer(h *replicatest.Replica, attempts int32) admin.Declared {
 	return res
 }
 
-// Rules: I8
 func TestDeclare_ProducerDeclaresTheQueueThatItsEnqueueCreated(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(2)
@@ -162,7 +156,6 @@ func TestDeclare_ProducerDeclaresTheQueueThatItsEnqueueCreated(t *testing.T) {
 	require.EqualValues(t, 3, h.Take().Message.MaxAttempts)
 }
 
-// Rules: I8
 func TestDeclare_ProducerCannotChangeAQueueInUse(t *testing.T) {
 	complete := func(h *replicatest.Replica) { require.NoError(h.T, h.Apply(replicatest.Complete(h.Take()))) }
 	for name, tc := range map[string]struct {
@@ -199,7 +192,6 @@ func TestDeclare_ProducerCannotChangeAQueueInUse(t *testing.T) {
 	}
 }
 
-// Rules: I8
 func TestDeclare_DeferringDeclarationKeepsAWorkers(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -222,7 +214,6 @@ func TestDeclare_DeferringDeclarationKeepsAWorkers(t *testing.T) {
 	require.True(t, deferring(one).Applied, "the worker has withdrawn its settings")
 }
 
-// Rules: I8
 func TestDeclare_OneOfIdenticalConcurrentDeclarationsApplies(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -248,7 +239,6 @@ func TestDeclare_OneOfIdenticalConcurrentDeclarationsApplies(t *testing.T) {
 	}
 }
 
-// Rules: I8
 func TestDeclare_DeclarationKeepsAConcurrentUpdate(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -260,7 +250,6 @@ func TestDeclare_DeclarationKeepsAConcurrentUpdate(t *testing.T) {
 	require.EqualValues(t, 2, q.MaxAttempts)
 }
 
-// Rules: I8
 func TestDeclare_DeclarationCreatesAQueueThatIsDeletedMeanwhile(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -273,7 +262,6 @@ func TestDeclare_DeclarationCreatesAQueueThatIsDeletedMeanwhile(t *testing.T) {
 	require.EqualValues(t, 3, res.Queue.MaxInFlight)
 }
 
-// Rules: I8
 func TestDeclare_DeclarationOnlyComparesIfTheServerCreatesNoQueues(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.CreateQueues = false })
 	d := api.Settings{MaxInFlight: new(int32(3))}

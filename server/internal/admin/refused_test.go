@@ -20,7 +20,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// Rules: M6
 func TestRefused_ExplainReportsRowsThatAwaitIngestion(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, other *replicatest.Replica) {
 		h.Fill("q", 0)

@@ -33,7 +33,6 @@ func addCompleted(h *replicatest.Replica, n int) (payloads []string) {
 	return payloads
 }
 
-// Rules: OB12
 func TestReplay_CopyKeepsContent(t *testing.T) {
 	h := replicatest.New(t)
 	require.NoError(t, replicatest.ErrorOf(h.EnqueueOne(t.Context(), access.Caller{}, storage.NewMessage{
@@ -55,7 +54,6 @@ func TestReplay_CopyKeepsContent(t *testing.T) {
 	require.Len(t, h.Snapshot(), 3, "a new replay makes a new copy")
 }
 
-// Rules: OB12
 func TestReplay_CopyDoesNotCancelANewerVersion(t *testing.T) {
 	h := replicatest.New(t)
 	enqueue := func(payload string) {
@@ -69,7 +67,6 @@ func TestReplay_CopyDoesNotCancelANewerVersion(t *testing.T) {
 	require.Equal(t, []string{"v2", "v1"}, h.CompleteAll())
 }
 
-// Rules: OB12
 func TestReplay_OldestFirstWithoutOwnCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
@@ -94,7 +91,6 @@ func TestReplay_OldestFirstWithoutOwnCopies(t *testing.T) {
 	})
 }
 
-// Rules: OB12
 func TestReplay_ContinueAndRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
@@ -116,7 +112,6 @@ func TestReplay_ContinueAndRetry(t *testing.T) {
 	})
 }
 
-// Rules: OB12
 func TestReplay_LargePayloadsUseSmallBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
@@ -129,7 +124,6 @@ func TestReplay_LargePayloadsUseSmallBatches(t *testing.T) {
 	})
 }
 
-// Rules: OB12
 func TestReplay_StopsAtFullQueue(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		require.NoError(t, replicatest.ErrorOf(h.CreateQueue(t.Context(), access.Caller{}, api.QueueSpec{Name: "q", Settings: api.Settings{MaxMessages: new(int64(3))}})))
@@ -148,7 +142,6 @@ func TestReplay_StopsAtFullQueue(t *testing.T) {
 	})
 }
 
-// Rules: OB12
 func TestReplay_InvalidRequests(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)

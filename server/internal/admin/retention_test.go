@@ -14,7 +14,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Rules: A18
 func TestRetention_ThatBreaksAScheduleOrSourceIsRefused(t *testing.T) {
 	h, ctx := replicatest.New(t), t.Context()
 	update := func(queue, field string, d time.Duration) error {

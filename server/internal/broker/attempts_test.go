@@ -29,7 +29,7 @@ func TestAttempts_LostClaimNamesTheTimeout(t *testing.T) {
 			res, err := h.Claim(t.Context(), access.Caller{}, broker.ClaimRequest{Queue: "q", Lease: tc.lease, Wait: time.Minute})
 			require.NoError(t, err)
 			m := res.Messages[0]
-			require.Equal(t, time.Millisecond, m.Message.LeaseEnd.Sub(res.Now), "D11: the response reports the granted lease")
+			require.Equal(t, time.Millisecond, m.Message.LeaseEnd.Sub(res.Now), "the response reports the granted lease")
 			h.Eventually("the lease expires", func() bool { return len(h.Snapshot()[0].FailedAttempts) > 0 })
 
 			renewed, err := h.Renew(t.Context(), access.Caller{}, "q", []broker.Renewal{{Claim: api.RefOf(m)}})

@@ -4,7 +4,7 @@
 // All methods are safe for concurrent use. They return an [*api.Error], or the context's error if
 // the context ended first. A write that has reached the database finishes even if its context
 // ends. Fields named Now hold the database's current time. The rules that the broker follows are in
-// docs/reference/contract.md and docs/reference/behavior.md.
+// docs/reference/contract.md.
 package broker
 
 import (
@@ -177,10 +177,14 @@ func (b *Broker) newJobs() *maintenance.Runner {
 func (b *Broker) addMetrics() {
 	m := b.metrics
 	m.Add(b.Jobs.Collectors()...)
-	m.Observe("queuebox_waiting_claims", "Claims waiting on this replica.", nil, b.dispatch.Waiters)
-	m.Observe("queuebox_watched_claims", "Claims that streams watch for revocation or cancellation.", nil, b.leases.Watched)
+	m.Observe("queuebox_waiting_claims",
+		"[STABLE] Waiting claim requests, at most `--max-waiters`.", nil, b.dispatch.Waiters)
+	m.Observe("queuebox_watched_claims",
+		"Claims whose revocation or cancellation the replica will signal on a stream. Beyond 262,144, workers "+
+			"learn of these at their next renewal.", nil, b.leases.Watched)
 	for _, lane := range coalesce.LaneNames() {
-		m.Observe("queuebox_batch_waiting", "Messages waiting for the next batch.", prometheus.Labels{"lane": lane}, func() (n int) {
+		const help = "Messages waiting for the next write batch. It grows if the database cannot keep up."
+		m.Observe("queuebox_batch_waiting", help, prometheus.Labels{"lane": lane}, func() (n int) {
 			b.batcher.Waiting(func(name string, items int) {
 				if name == lane {
 					n += items

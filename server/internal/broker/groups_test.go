@@ -111,8 +111,6 @@ func TestGroups_FollowUpWithUnknownBatchCreatesNoQueue(t *testing.T) {
 }
 
 // The periodic jobs alone would take up to a second for each of these steps.
-//
-// Rules: W3
 func TestGroups_MembersAreDeliveredWhenDue(t *testing.T) {
 	replicatest.WithIdleReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		h.Start()
@@ -142,7 +140,6 @@ func TestGroups_MembersAreDeliveredWhenDue(t *testing.T) {
 	})
 }
 
-// Rules: W3
 func TestGroups_MembersThatOthersDelayAreDeliveredWhenDue(t *testing.T) {
 	replicatest.WithIdleReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		// If a's jobs ran, they could admit the member first. SQLite has no notifications, so b would

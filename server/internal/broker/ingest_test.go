@@ -63,8 +63,6 @@ func TestIngest_CreatingAQueueRetriesALimitedNumberOfRefusedMessages(t *testing.
 
 // On SQL Server, ListIncoming skips a row that another replica is moving. If that replica rolls
 // back, the row is waiting again.
-//
-// Rules: M1
 func TestIngest_KeyMatchesAfterAnotherReplicaFailsToIngestIt(t *testing.T) {
 	replicatest.Simulate(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("q", 0)

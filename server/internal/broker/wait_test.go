@@ -53,7 +53,6 @@ func awaitDatabaseTick(h *replicatest.Replica) {
 	require.NoError(h.T, err)
 }
 
-// Rules: M3
 func TestWait_Ends(t *testing.T) {
 	type scene struct {
 		*replicatest.Replica
@@ -155,7 +154,6 @@ func TestWait_Ends(t *testing.T) {
 	}
 }
 
-// Rules: M3
 func TestWait_ReportsAnAttemptThatFailedOnAnotherReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
@@ -178,7 +176,6 @@ func TestWait_ReportsAnAttemptThatFailedOnAnotherReplica(t *testing.T) {
 	})
 }
 
-// Rules: M3
 func TestWait_RefusedRowYieldsToALaterMessageWithItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
@@ -203,7 +200,6 @@ func TestWait_RefusedRowYieldsToALaterMessageWithItsKey(t *testing.T) {
 	})
 }
 
-// Rules: M3
 func TestWait_WaitersShareOnePoll(t *testing.T) {
 	need.Slow(t, "starts 1,000 calls")
 	synctest.Test(t, func(t *testing.T) {
@@ -222,7 +218,6 @@ func TestWait_WaitersShareOnePoll(t *testing.T) {
 	})
 }
 
-// Rules: M3
 func TestWait_WaiterLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, ctx := replicatest.New(t, func(c *options.Options) { c.MaxWaiters = 2 }), t.Context()
@@ -245,8 +240,6 @@ func TestWait_WaiterLimits(t *testing.T) {
 }
 
 // A committed message is ingested by the lookup itself, so an unknown key is not worth waiting for.
-//
-// Rules: M3
 func TestWait_ForUnknownKeyFailsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, began := replicatest.New(t), time.Now()
@@ -257,7 +250,6 @@ func TestWait_ForUnknownKeyFailsAtOnce(t *testing.T) {
 	})
 }
 
-// Rules: M4
 func TestWait_RescheduleWakesWaitingClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)

@@ -70,7 +70,6 @@ func quotaHarness(t *testing.T, limit string, configure func(*options.Options)) 
 	}
 }
 
-// Rules: A15, A17
 func TestQuota_QueueShareHoldsOnEveryPath(t *testing.T) {
 	h, refused := quotaHarness(t, "queues", func(c *options.Options) { c.MaxQueues = 12 })
 	ctx, a := t.Context(), h.Principal("a", "producer:*", "admin:b.a*")
@@ -117,7 +116,6 @@ func TestQuota_QueueShareHoldsOnEveryPath(t *testing.T) {
 	requireServes(h, b, "b.2")
 }
 
-// Rules: A17
 func TestQuotas_OfOperatorsAndExplicitLimits(t *testing.T) {
 	for name, test := range map[string]struct {
 		grant string
@@ -147,7 +145,6 @@ func TestQuotas_OfOperatorsAndExplicitLimits(t *testing.T) {
 	}
 }
 
-// Rules: A15, A17
 func TestQuota_MessageQuotaHoldsOnEveryPath(t *testing.T) {
 	h, refused := quotaHarness(t, "messages", func(c *options.Options) { c.PrincipalLimits.Messages = 4 })
 	ctx, a := t.Context(), h.Principal("a", "admin:a.*")
@@ -264,7 +261,6 @@ func TestQuota_RedriveObeysMaxMessagesUnlessItUnblocks(t *testing.T) {
 	}
 }
 
-// Rules: A17
 func TestQuota_FollowUpsCountTowardTheRate(t *testing.T) {
 	h := replicatest.New(t, replicatest.LongWaits, func(o *options.Options) { o.PrincipalLimits = auth.Limits{Rate: 1e-6} })
 	h.Add(4)
@@ -283,7 +279,6 @@ func TestQuota_FollowUpsCountTowardTheRate(t *testing.T) {
 	require.NoError(t, h.Apply(limited), "the claim is still valid")
 }
 
-// Rules: A17
 func TestQuota_StoredSchedulesAreLimitedPerPrincipal(t *testing.T) {
 	h, refused := quotaHarness(t, "schedules", func(c *options.Options) { c.MaxSchedules = 2 })
 	put := func(principal, queue string) error {

@@ -57,7 +57,6 @@ func isOpen(s *Stream) bool {
 	return s.conn.budget != nil
 }
 
-// Rules: A11
 func TestLimiter_StalledConnectionIsClosedBeforeBusyOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
@@ -70,7 +69,6 @@ func TestLimiter_StalledConnectionIsClosedBeforeBusyOne(t *testing.T) {
 	})
 }
 
-// Rules: A11
 func TestLimiter_UnauthenticatedConnectionsDisplaceOnlyEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
@@ -84,7 +82,6 @@ func TestLimiter_UnauthenticatedConnectionsDisplaceOnlyEachOther(t *testing.T) {
 	})
 }
 
-// Rules: A11
 func TestLimiter_WaitForReadersEndsWhenResponsesAreSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
@@ -97,7 +94,6 @@ func TestLimiter_WaitForReadersEndsWhenResponsesAreSent(t *testing.T) {
 	})
 }
 
-// Rules: A11
 func TestLimiter_ShutdownKeepsRunningCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
@@ -109,7 +105,6 @@ func TestLimiter_ShutdownKeepsRunningCalls(t *testing.T) {
 	})
 }
 
-// Rules: A11
 func TestLimiter_SlowReaderIsNotClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
@@ -150,7 +145,6 @@ func beginUploadAs(t *testing.T, l *Limiter, owner tenant, size uint32) *Stream 
 	return s
 }
 
-// Rules: A11
 func TestLimiter_LargeRequestsWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, began := newLimiter(), time.Now()
@@ -169,8 +163,6 @@ func TestLimiter_LargeRequestsWaitForMemory(t *testing.T) {
 }
 
 // A health watch needs no credential, so it stays open after its client's credential is revoked.
-//
-// Rules: A11
 func TestLimiter_HealthWatchDoesNotReserveAConnection(t *testing.T) {
 	l := newLimiter()
 	l.cfg.MaxConnections = 1
@@ -184,8 +176,6 @@ func TestLimiter_HealthWatchDoesNotReserveAConnection(t *testing.T) {
 }
 
 // nginx opens a connection for each call, so a burst of calls is a burst of new connections.
-//
-// Rules: A11
 func TestLimiter_BurstOfConnectionsIsQueued(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const burst = 2000
@@ -205,7 +195,6 @@ func TestLimiter_BurstOfConnectionsIsQueued(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestLimiter_StalledUploadsDelayOnlyTheirOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, began := newLimiter(), time.Now()
@@ -217,7 +206,6 @@ func TestLimiter_StalledUploadsDelayOnlyTheirOwner(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestLimiter_BuffersCloseTheOwnerThatHoldsMost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter()
@@ -234,7 +222,6 @@ func TestLimiter_BuffersCloseTheOwnerThatHoldsMost(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestLimiter_SlowReaderDelaysOnlyItsOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, began := newLimiter(), time.Now()

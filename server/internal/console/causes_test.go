@@ -176,7 +176,6 @@ func causeCases() map[api.QueueCause]causeCase {
 	}
 }
 
-// Rules: M9
 func TestCauses_ExplainConsoleAndMetricAgreeOnEveryCause(t *testing.T) {
 	t.Parallel()
 	cases := causeCases()
@@ -234,7 +233,6 @@ func TestCauses_ExplainConsoleAndMetricAgreeOnEveryCause(t *testing.T) {
 	}
 }
 
-// Rules: M9
 func TestCauses_UnhandledMessageIsAProblemThatNamesItsTask(t *testing.T) {
 	t.Parallel()
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {

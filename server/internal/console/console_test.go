@@ -101,7 +101,7 @@ func TestConsole_EveryPageRendersAndEscapesItsData(t *testing.T) {
 		require.NotContains(t, w.Body.String(), "<img src=x", c.path)
 		require.NotContains(t, w.Body.String(), token, c.path)
 	}
-	t.Run("OB12 a replay that is confirmed twice copies once", func(t *testing.T) { testReplay(t, b, h) })
+	t.Run("a replay that is confirmed twice copies once", func(t *testing.T) { testReplay(t, b, h) })
 	t.Run("M2 a row of dead letters acts on its own group", func(t *testing.T) { testErrorGroups(t, b, h) })
 	t.Run("run now acts on the listed status", func(t *testing.T) { testRunNow(t, b, h) })
 	t.Run("a run continues after a failure", func(t *testing.T) { testContinue(t, b, h) })
@@ -109,7 +109,7 @@ func TestConsole_EveryPageRendersAndEscapesItsData(t *testing.T) {
 	t.Run("an unedited copy equals the original", func(t *testing.T) { testCopy(t, b, h) })
 	t.Run("DB1 a copy waits until its blocking original is purged", func(t *testing.T) { testCopyOfBlockingVersion(t, b, h) })
 	t.Run("groups, replacements and checkpoints", func(t *testing.T) { testGroups(t, b, h) })
-	t.Run("M7 stored schedules", func(t *testing.T) { testStoredSchedules(t, b, rl) })
+	t.Run("stored schedules", func(t *testing.T) { testStoredSchedules(t, b, rl) })
 }
 
 func TestConsole_SignInRedirectsOnlyToConsolePages(t *testing.T) {

@@ -14,7 +14,6 @@ import (
 	"github.com/queuebox/queuebox/server/relay"
 )
 
-// Rules: A18
 func TestRelay_PageShowsADisabledStage(t *testing.T) {
 	ctx := t.Context()
 	b := replicatest.New(t)

@@ -152,7 +152,6 @@ func TestRoles_OperatorIsOfferedExactlyTheActionsThatWork(t *testing.T) {
 	}
 }
 
-// Rules: A9
 func TestRoles_ConsoleAuditsContentAndEnqueues(t *testing.T) {
 	c := newRoleConsole(t)
 	id := c.ids["completed"]
@@ -179,7 +178,6 @@ func TestRoles_ConsoleAuditsContentAndEnqueues(t *testing.T) {
 	require.NotContains(t, audit, "secret")
 }
 
-// Rules: A9
 func TestRoles_LiveUpdatesOfAListShareOneRecord(t *testing.T) {
 	c := newRoleConsole(t)
 	for _, r := range []struct {

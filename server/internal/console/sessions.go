@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	sessionKind = "session" // the rules are A19
+	sessionKind = "session"
 	// A session ends sessionIdle after its record's last write, or sessionLifetime after its first.
 	// Activity rewrites the record at most once per sessionTouch.
 	sessionIdle     = time.Hour

@@ -69,7 +69,6 @@ func storedSessions(h *sessionReplica) []storage.Record {
 	return records
 }
 
-// Rules: A19
 func TestSession_EndsAfterAnIdleHourOrTwelveHours(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		idle, refreshed, used := signIn(a, "ann"), signIn(a, "ann"), signIn(a, "ann")
@@ -84,7 +83,6 @@ func TestSession_EndsAfterAnIdleHourOrTwelveHours(t *testing.T) {
 	})
 }
 
-// Rules: A19
 func TestSessions_OnlyAnActiveUserCausesWrites(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		id := signIn(a, "ann")
@@ -111,7 +109,6 @@ func TestSessions_OnlyAnActiveUserCausesWrites(t *testing.T) {
 	})
 }
 
-// Rules: A19
 func TestSessions_ActivityDoesNotUndoASignOut(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		id := signIn(a, "ann")
@@ -122,7 +119,6 @@ func TestSessions_ActivityDoesNotUndoASignOut(t *testing.T) {
 	})
 }
 
-// Rules: A19
 func TestSessions_PrincipalKeepsItsMostRecentlyUsedSessions(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		other, used, unused := signIn(a, "bob"), signIn(a, "ann"), signIn(a, "ann")
@@ -136,7 +132,6 @@ func TestSessions_PrincipalKeepsItsMostRecentlyUsedSessions(t *testing.T) {
 	})
 }
 
-// Rules: A19
 func TestSessions_ExpiredSessionsAreDeleted(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, b *sessionReplica) {
 		for i := range sessionsPerRead + 10 {
@@ -152,7 +147,6 @@ func TestSessions_ExpiredSessionsAreDeleted(t *testing.T) {
 	})
 }
 
-// Rules: A19
 func TestSessions_ForgedSessionsOccupyFewDatabaseConnections(t *testing.T) {
 	withSessions(t, func(t *testing.T, a, _ *sessionReplica) {
 		a.Store.Inject(faults.GetRecords, faults.Fault{Hang: true})

@@ -35,7 +35,6 @@ func requireDeadProblem(h *replicatest.Replica, want bool) string {
 	return requireProblem(h, api.CauseDeadLettersGrowing, want)
 }
 
-// Rules: M9
 func TestDead_OneBurstOfDeathsIsAProblemUntilItIsRepaired(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -58,7 +57,6 @@ func TestDead_OneBurstOfDeathsIsAProblemUntilItIsRepaired(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestDead_OccasionalOrOldDeadLettersAreNoProblem(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -16,7 +16,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// Rules: M6
 func TestExplainQueue(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		type settings = api.Settings

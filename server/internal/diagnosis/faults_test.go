@@ -43,7 +43,6 @@ func failingPeer() fault.Fault {
 	return fault.Fault{Cause: api.CauseDestinationFailing, Queue: "q", Subject: "peer", Description: "It fails.", Command: "fix", Grace: fault.UsualGrace}
 }
 
-// Rules: M10
 func TestFaults_EveryReplicaNamesAFaultUntilItIsCleared(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Faults.Raise(failingPeer())
@@ -71,7 +70,6 @@ func TestFaults_EveryReplicaNamesAFaultUntilItIsCleared(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestFaults_BlipIsNeitherReportedNorWritten(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		once := failingPeer()
@@ -87,7 +85,6 @@ func TestFaults_BlipIsNeitherReportedNorWritten(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestFaults_OfASilentReplicaEnd(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Faults.Raise(failingPeer())
@@ -103,7 +100,6 @@ func TestFaults_OfASilentReplicaEnd(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestFaults_TenantSeesNoFaultOrConfigurationOfOthers(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Faults.Raise(fault.Fault{Cause: api.CauseDestinationFailing, Queue: "theirs", Subject: "theirs", Description: "Theirs fails."})
@@ -124,7 +120,6 @@ func TestFaults_TenantSeesNoFaultOrConfigurationOfOthers(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestFaults_StoredScheduleThatCannotEnqueue(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.StoreSchedule(schedule.Spec{Queue: "q", Name: "s", Every: time.Minute})
@@ -165,14 +160,12 @@ func TestFaults_StoredScheduleThatCannotEnqueue(t *testing.T) {
 	})
 }
 
-// Rules: M10
 func TestFaults_QueueThatAStageCannotCreateIsExplained(t *testing.T) {
 	h := replicatest.New(t)
 	h.Faults.Raise(fault.Fault{Cause: api.CauseStageDisabled, Queue: "q", Subject: "source q"})
 	require.Equal(t, api.CauseStageDisabled, problemsOf(h, access.Caller{})[0].Cause)
 }
 
-// Rules: M10
 func TestFaults_EndedFaultQuotesNoError(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Faults.Raise(fault.Fault{Cause: api.CauseDestinationFailing, Queue: "q", Subject: "peer", Description: "No user Ada.", Summary: "It failed."})

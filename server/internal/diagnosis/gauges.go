@@ -27,17 +27,33 @@ func newQueueGauges(dg *Diagnoser) *queueGauges {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	return &queueGauges{
-		Diagnoser:       dg,
-		messages:        desc("queuebox_queue_messages", "Messages in the database, by status. Every replica reports every queue.", "queue", "status"),
-		oldest:          desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
-		estimated:       desc("queuebox_queue_messages_estimated", "1 if any of the queue's message counts is an estimate.", "queue"),
-		incoming:        desc("queuebox_queue_incoming_messages", "Messages from client transactions that await ingestion, up to 10,000.", "queue"),
-		oldestDue:       desc("queuebox_queue_oldest_due_age_seconds", "Longest wait of a due message for a worker, its group, its ordering key or ingestion.", "queue"),
-		oldestClaim:     desc("queuebox_queue_oldest_claim_age_seconds", "Duration so far of the longest running attempt.", "queue"),
-		paused:          desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
-		countAge:        desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),
-		refusedMessages: desc("queuebox_queue_refused_messages", "Messages from client transactions that could not be added to the queue.", "queue"),
-		problem:         desc("queuebox_problem", "1 if the queue has the problem. The queue label is empty for a problem of a whole replica.", "queue", "cause"),
+		Diagnoser: dg,
+		messages: desc("queuebox_queue_messages",
+			"[STABLE] Messages that are `ready` (the backlog), `scheduled`, `retrying`, `blocked`, `running`, "+
+				"`lease-expired` (not yet claimed again) or `dead`. Completed messages are not counted.", "queue", "status"),
+		oldest: desc("queuebox_queue_oldest_ready_age_seconds",
+			"[STABLE] How long the oldest ready message had been ready at the last count, or 0.", "queue"),
+		estimated: desc("queuebox_queue_messages_estimated",
+			"[STABLE] 1 if any of the queue's message counts is an estimate. They are exact below 10,000 unfinished "+
+				"and 10,000 dead messages.", "queue"),
+		incoming: desc("queuebox_queue_incoming_messages",
+			"[STABLE] Messages that client transactions have committed and that await ingestion, counted up to 10,000.", "queue"),
+		oldestDue: desc("queuebox_queue_oldest_due_age_seconds",
+			"[STABLE] The longest wait of a due message for a worker, for a slot in its group, for its ordering key or "+
+				"for ingestion, or 0.", "queue"),
+		oldestClaim: desc("queuebox_queue_oldest_claim_age_seconds",
+			"[STABLE] Age of the oldest claim whose lease has not expired, or 0 if there is none. Steady growth "+
+				"suggests a hung handler.", "queue"),
+		paused: desc("queuebox_queue_paused",
+			"[STABLE] 1 if the queue is paused. For `(other)`, 1 if any of its queues is paused with ready messages.", "queue"),
+		countAge: desc("queuebox_queue_counts_age_seconds",
+			"[STABLE] Age of this replica's oldest queue count. It keeps growing while counting fails."),
+		refusedMessages: desc("queuebox_queue_refused_messages",
+			"[STABLE] Messages from client transactions that the server could not add to the queue, which may not "+
+				"exist.", "queue"),
+		problem: desc("queuebox_problem",
+			"[STABLE] 1 while the queue has a problem with this cause, such as `high_failure_rate`. With an empty "+
+				"`queue`, it is 1 for a problem of a whole replica, such as `reload_failed`, and otherwise 0.", "queue", "cause"),
 	}
 }
 

@@ -59,8 +59,6 @@ func drain(h *replicatest.Replica) {
 }
 
 // The problem happens on replica b. Replica a is asked.
-//
-// Rules: M9
 func TestHealth_EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 	t.Parallel()
 	const ok, retry, tick = storage.ActionComplete, storage.ActionRetry, 10 * time.Second
@@ -181,7 +179,6 @@ func TestHealth_EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 	}
 }
 
-// Rules: M9
 func TestHealth_MessagesInALongBackoffAreFailing(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		attempts(b, storage.ActionRetry, storage.ActionRetry)
@@ -215,7 +212,6 @@ func TestHealth_MessagesInALongBackoffAreFailing(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestHealth_OneFailedAttemptIsNotAFailureRate(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		attempts(b, storage.ActionRetry)
@@ -227,7 +223,6 @@ func TestHealth_OneFailedAttemptIsNotAFailureRate(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestHealth_UnreadableHistoryOrFaultsAreNotHealthy(t *testing.T) {
 	for _, method := range []faults.Method{faults.RecordVersions, faults.ListRecords} {
 		withFaultQueue(t, func(t *testing.T, a, _ *replicatest.Replica) {
@@ -244,7 +239,6 @@ func TestHealth_UnreadableHistoryOrFaultsAreNotHealthy(t *testing.T) {
 	}
 }
 
-// Rules: M9
 func TestHealth_MetricNamesTheMostUrgentQueuesAndWritesNothing(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 2 }, func(t *testing.T, h *replicatest.Replica) {
 		for _, name := range []string{"a", "b", "c"} {
@@ -283,8 +277,6 @@ func abandon(h *replicatest.Replica, n int) {
 }
 
 // A message that expires twice goes to the end of the queue, so it is claimed again much later.
-//
-// Rules: M9
 func TestHealth_CrashLoopBehindABacklog(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Add(100)
@@ -296,7 +288,6 @@ func TestHealth_CrashLoopBehindABacklog(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestHealth_OneCrashWithManyClaimsIsNoLoop(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Add(10)
@@ -309,7 +300,6 @@ func TestHealth_OneCrashWithManyClaimsIsNoLoop(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestHealth_ScheduledMessagesAreNotRetries(t *testing.T) {
 	for name, end := range map[string]func(*replicatest.Replica) error{
 		"completed": func(b *replicatest.Replica) error { return b.Apply(replicatest.Complete(b.Take())) },
@@ -334,7 +324,6 @@ func TestHealth_ScheduledMessagesAreNotRetries(t *testing.T) {
 	}
 }
 
-// Rules: M9
 func TestHealth_ScheduledMessagesAreNoBacklog(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		b.Add(1) // it waits, but it is not what grows
@@ -346,7 +335,6 @@ func TestHealth_ScheduledMessagesAreNoBacklog(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestHealth_ScheduledMessagesDoNotChangeTheFailureRate(t *testing.T) {
 	for failed, delay := range map[int]time.Duration{1: 2 * time.Hour, 2: 30 * time.Minute} {
 		withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {

@@ -29,7 +29,6 @@ func recentTotal(h *replicatest.Replica) history.Point {
 	return recent.Queue(q.ID, 0).Total()
 }
 
-// Rules: M8
 func TestHistory_SumsTheReplicas(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(4)
@@ -60,7 +59,6 @@ func TestHistory_SumsTheReplicas(t *testing.T) {
 	})
 }
 
-// Rules: M8
 func TestHistory_StoppingReplicaWritesItsHistory(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(3)
@@ -72,7 +70,6 @@ func TestHistory_StoppingReplicaWritesItsHistory(t *testing.T) {
 	})
 }
 
-// Rules: M8
 func TestHistory_RecreatedQueueHasNoHistory(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, _ *replicatest.Replica) {
 		a.Add(3)
@@ -84,7 +81,6 @@ func TestHistory_RecreatedQueueHasNoHistory(t *testing.T) {
 	})
 }
 
-// Rules: M8
 func TestHistory_NeedsTheObserverRole(t *testing.T) {
 	h := replicatest.New(t)
 	h.Add(1)
@@ -94,7 +90,6 @@ func TestHistory_NeedsTheObserverRole(t *testing.T) {
 	_ = replicatest.RequireReason(t, err, api.ReasonPermissionDenied)
 }
 
-// Rules: M8, D18
 func TestHistory_UnchangingBacklogIsChartedWithoutWrites(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(3)
@@ -116,7 +111,6 @@ func TestHistory_UnchangingBacklogIsChartedWithoutWrites(t *testing.T) {
 	})
 }
 
-// Rules: M8
 func TestHistory_NewBacklogIsNotChartedInThePast(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(3)
@@ -126,7 +120,6 @@ func TestHistory_NewBacklogIsNotChartedInThePast(t *testing.T) {
 	})
 }
 
-// Rules: M8
 func TestHistory_CountsClientTransactionsAndOperators(t *testing.T) {
 	replicatest.Simulate(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
 		h.Fill("q", 0)
@@ -151,7 +144,6 @@ func TestHistory_CountsClientTransactionsAndOperators(t *testing.T) {
 	})
 }
 
-// Rules: M8
 func TestHistory_DeletingMessagesErasesTheirErrors(t *testing.T) {
 	for name, remove := range map[string]func(*replicatest.Replica) error{
 		"purge": func(h *replicatest.Replica) error {

@@ -15,8 +15,6 @@ import (
 )
 
 // Just before a claim, a queue is below its limits. That must not hide why an old backlog waits.
-//
-// Rules: M6
 func TestRules_BacklogDuringAClaim(t *testing.T) {
 	now := time.Unix(60, 0)
 	recent := history.Series{Start: time.Unix(0, 0), End: now, Step: history.Step, Points: slices.Repeat([]history.Point{{Claimed: 70}}, 4)}
@@ -46,7 +44,6 @@ func TestRules_BacklogDuringAClaim(t *testing.T) {
 	}
 }
 
-// Rules: M6
 func TestRules_DrainingBurstIsNoProblem(t *testing.T) {
 	now := time.Unix(3600, 0)
 	for _, tc := range []struct {
@@ -79,7 +76,6 @@ func TestRules_DrainingBurstIsNoProblem(t *testing.T) {
 	}
 }
 
-// Rules: M9
 func TestRules_AdaptToTheTraffic(t *testing.T) {
 	// Each character is 15 seconds of history.
 	points := map[rune]history.Point{
@@ -131,7 +127,6 @@ func TestRules_AdaptToTheTraffic(t *testing.T) {
 	}
 }
 
-// Rules: M9
 func TestRules_CountsSelectTheSuspects(t *testing.T) {
 	now := time.Now()
 	slow := now.Add(-20 * time.Second)

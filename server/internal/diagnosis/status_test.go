@@ -16,7 +16,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// Rules: M7
 func TestStatus_CoversOnlyPermittedQueues(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, h, _ *replicatest.Replica) {
 		h.Fill("mine", 1)

@@ -42,7 +42,6 @@ func leaveUnserved(h *replicatest.Replica, n int) {
 	time.Sleep(2 * diagnosis.NormalWait)
 }
 
-// Rules: M9
 func TestSuspects_PausedQueuesNeedNoSample(t *testing.T) {
 	const queues = diagnosis.MaxExamined + 1
 	withVirtualStore(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
@@ -55,7 +54,6 @@ func TestSuspects_PausedQueuesNeedNoSample(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestSuspects_ScheduledMessagesDoNotHoldUpAStuckQueue(t *testing.T) {
 	withVirtualStore(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		createQueues(h, "scheduled", 3*diagnosis.MaxExamined, time.Hour)
@@ -70,7 +68,6 @@ func TestSuspects_ScheduledMessagesDoNotHoldUpAStuckQueue(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestSuspects_HealthyQueuesAreNotSampled(t *testing.T) {
 	withFaultQueue(t, func(t *testing.T, a, b *replicatest.Replica) {
 		require.NoError(t, replicatest.ErrorOf(b.Enqueue(t.Context(), access.Caller{}, []storage.NewMessage{{Queue: "scheduled", Delay: time.Hour}})))
@@ -86,7 +83,6 @@ func TestSuspects_HealthyQueuesAreNotSampled(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestSuspects_TakeTurns(t *testing.T) {
 	const queues = 2*diagnosis.MaxExamined + 1
 	withVirtualStore(t, func(c *options.Options) { c.QueueLabels = 0 }, func(t *testing.T, h *replicatest.Replica) {
@@ -108,7 +104,6 @@ func (s slowSamples) SampleQueue(ctx context.Context, p storage.SampleParams) (s
 	return s.Store.SampleQueue(ctx, p)
 }
 
-// Rules: M9
 func TestSuspects_ThatWaitTooLongAreNotHealthy(t *testing.T) {
 	configure := func(c *options.Options) {
 		c.Store = slowSamples{c.Store}
@@ -122,7 +117,6 @@ func TestSuspects_ThatWaitTooLongAreNotHealthy(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestSuspects_FailedSampleIsNotHealthy(t *testing.T) {
 	withVirtualStore(t, func(*options.Options) {}, func(t *testing.T, h *replicatest.Replica) {
 		leaveUnserved(h, 1)

@@ -55,7 +55,6 @@ func workerLines(h *replicatest.Replica, c access.Caller, queue string) (lines [
 	}
 }
 
-// Rules: M5
 func TestWorkers_ListsEveryKindOfWorker(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.Add(4)
@@ -94,7 +93,6 @@ func TestWorkers_ListsEveryKindOfWorker(t *testing.T) {
 	})
 }
 
-// Rules: M5, D18
 func TestWorkers_ReplicasReportOnlyOnRequest(t *testing.T) {
 	need.Slow(t, "runs the maintenance jobs for over a minute of fake time")
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
@@ -115,7 +113,6 @@ func TestWorkers_ReplicasReportOnlyOnRequest(t *testing.T) {
 	})
 }
 
-// Rules: M5
 func TestWorkers_WarnsAboutMissingReports(t *testing.T) {
 	need.Slow(t, "runs the maintenance jobs for over a minute of fake time")
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
@@ -138,7 +135,6 @@ func TestWorkers_WarnsAboutMissingReports(t *testing.T) {
 	})
 }
 
-// Rules: M5
 func TestWorkers_PagesAndAuthorization(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		var want []string
@@ -161,7 +157,6 @@ func TestWorkers_PagesAndAuthorization(t *testing.T) {
 	})
 }
 
-// Rules: M5
 func TestWorkers_HostileWorkerIDs(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		for i := range 5100 {

@@ -8,7 +8,6 @@ import (
 	"github.com/queuebox/queuebox/internal/share"
 )
 
-// Rules: A11, A15
 func TestResource_LargerPayloadsAllowAPrincipalFewerReads(t *testing.T) {
 	for maxPayload, want := range map[int64]int{1 << 20: 3, 4 << 20: 3, 6 << 20: 2, 8 << 20: 1, 64 << 20: 1} {
 		fill := func(pool *share.Pool, owner string) (n int) {

@@ -122,7 +122,6 @@ func TestInbox_FloodedSourceDoesNotDisplaceAnother(t *testing.T) {
 	}
 }
 
-// Rules: A14
 func TestInbox_OnlyLoopbackListenersCheckTheHost(t *testing.T) {
 	var log strings.Builder
 	inbox := NewInbox(nil, nil, Config{Hosts: []string{"hooks.example"}, Authenticator: &authn.Authenticator{}, Logger: slog.New(slog.NewTextHandler(&log, nil))})

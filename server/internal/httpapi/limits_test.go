@@ -44,7 +44,6 @@ func begin(t *testing.T, l *limiter, p *auth.Principal) context.Context {
 	return ctx
 }
 
-// Rules: A11
 func TestLimits_LargeBodiesWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 1 << 20
@@ -75,7 +74,6 @@ func TestLimits_LargeBodiesWaitForMemory(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestLimits_StalledBodiesHoldOnlyTheirShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const largest = 3 << 20
@@ -98,7 +96,6 @@ func TestLimits_StalledBodiesHoldOnlyTheirShare(t *testing.T) {
 	})
 }
 
-// Rules: A11
 func TestLimits_LongListsWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		items := grpcapi.NewResource("items", scan.MaxElements, make(refusals, 1))
@@ -112,7 +109,6 @@ func TestLimits_LongListsWaitForMemory(t *testing.T) {
 	})
 }
 
-// Rules: A11
 func TestLimits_UnsentResponsesCloseTheSlowestConnection(t *testing.T) {
 	const size = 1 << 20
 	l, _ := testLimiter(2 * size)

@@ -143,7 +143,8 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		Now:         now,
 	}, db, r.Access, r.Catalog, r.Broker, r.Admin, r.Metrics, r.History, r.Faults)
 
-	r.Metrics.Observe("queuebox_build_info", "Always 1, labeled with the version and storage backend.",
+	r.Metrics.Observe("queuebox_build_info",
+		"[STABLE] Always 1. Replicas with different versions indicate an unfinished upgrade.",
 		prometheus.Labels{"version": o.Version, "storage": db.Capabilities().Name}, func() int { return 1 })
 	if err := r.Metrics.Register(o.Registry); err != nil {
 		db.Abort()

@@ -18,7 +18,7 @@ const (
 	nameAttribute, tickAttribute = "schedule", "scheduled-time"
 	// KeyMargin allows for the time between reading the clock and committing an enqueue. A replica
 	// may start to enqueue a tick up to CatchUp late. To detect that another replica has already
-	// enqueued it, the queue must keep idempotency keys for CatchUp plus KeyMargin (SC2).
+	// enqueued it, the queue must keep idempotency keys for CatchUp plus KeyMargin.
 	KeyMargin = 30 * time.Minute
 )
 
@@ -58,7 +58,7 @@ func (s *Spec) Message(tick time.Time) storage.NewMessage {
 	}
 	maps.Copy(m.Attributes, s.Attributes)
 	if s.Overlap != "allow" {
-		m.OrderingKey = api.ScheduleKeyPrefix + s.Name // keeps the schedule's messages from running concurrently (SC5)
+		m.OrderingKey = api.ScheduleKeyPrefix + s.Name // keeps the schedule's messages from running concurrently
 	}
 	return m
 }
@@ -67,10 +67,10 @@ func (s *Spec) Message(tick time.Time) storage.NewMessage {
 type Definition struct {
 	Spec
 	Paused bool `json:"paused,omitempty"`
-	// Since is the time after which a stored schedule has ticks (SC7).
+	// Since is the time after which a stored schedule has ticks.
 	Since time.Time `json:"since,omitzero"`
 	// Owner is the principal that last stored the schedule, if any. The schedule runs while the owner
-	// may store it (SC11), and it and its messages count toward the owner's quotas (A17).
+	// may store it, and it and its messages count toward the owner's quotas.
 	Owner owner `json:"owner,omitzero"`
 
 	// id orders the schedules in a list. A stored schedule's id is the name of its record, and version

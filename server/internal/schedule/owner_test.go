@@ -90,7 +90,6 @@ func (o *owned) reported(cause api.QueueCause) (text string) {
 	return text
 }
 
-// Rules: SC11
 func TestOwner_SuspendedTicksFollowTheMissedOption(t *testing.T) {
 	for name, resume := range map[string]func(*owned, schedule.Spec){
 		"ann": func(o *owned, _ schedule.Spec) { o.grant("ann", "admin:*") },
@@ -128,7 +127,6 @@ func TestOwner_SuspendedTicksFollowTheMissedOption(t *testing.T) {
 	}
 }
 
-// Rules: SC11
 func TestOwner_SuspensionIsReportedBeforeATickUntilTheRepair(t *testing.T) {
 	each := func(change func(o *owned, name string) error) func(*owned) {
 		return func(o *owned) {
@@ -167,7 +165,6 @@ func TestOwner_SuspensionIsReportedBeforeATickUntilTheRepair(t *testing.T) {
 	}
 }
 
-// Rules: SC11
 func TestOwner_ReplicasWithDifferentAuthFilesLoseNoTick(t *testing.T) {
 	withOwner(t, func(t *testing.T, o *owned) {
 		o.fileB.grant(o.b, "ann")
@@ -186,7 +183,6 @@ func TestOwner_ReplicasWithDifferentAuthFilesLoseNoTick(t *testing.T) {
 	})
 }
 
-// Rules: SC11
 func TestOwner_TickThatASuspensionOutlastsIsReportedAsMissed(t *testing.T) {
 	withOwner(t, func(t *testing.T, o *owned) {
 		o.put(o.ann, schedule.Spec{Queue: "q", Name: "s", Cron: "1 * * * *", CatchUp: time.Minute})
@@ -201,7 +197,6 @@ func TestOwner_TickThatASuspensionOutlastsIsReportedAsMissed(t *testing.T) {
 	})
 }
 
-// Rules: SC11
 func TestOwner_OnlyStoringChangesTheOwner(t *testing.T) {
 	withOwner(t, func(t *testing.T, o *owned) {
 		o.put(o.ann, everySeconds(10))
@@ -217,7 +212,6 @@ func TestOwner_OnlyStoringChangesTheOwner(t *testing.T) {
 	})
 }
 
-// Rules: SC11
 func TestOwner_ScheduleThatNoEntryAuthorizedKeepsRunning(t *testing.T) {
 	for _, p := range []*auth.Principal{nil, auth.Unrestricted("(embedded)")} {
 		withOwner(t, func(t *testing.T, o *owned) {

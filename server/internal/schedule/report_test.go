@@ -16,7 +16,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Rules: M10
 func TestReport_FloodOfFaultsHidesNoOthers(t *testing.T) {
 	for name, queues := range map[string]int{"one queue": 1, "many queues": 1100} {
 		t.Run(name, func(t *testing.T) {

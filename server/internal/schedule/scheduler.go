@@ -84,9 +84,12 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *
 	}
 	s.runner = newRunner(s)
 	s.file.Store(&File{})
-	s.storedTicks = m.Enum("queuebox_stored_schedule_ticks_total", "Ticks of stored schedules that this replica handled, by status.",
+	s.storedTicks = m.Enum("queuebox_stored_schedule_ticks_total",
+		"Ticks of stored schedules that this replica handled, by outcome: `enqueued`, `duplicate`, `skipped` or "+
+			"`missed`.",
 		"status", TickStatuses()...)
-	m.Observe("queuebox_stored_schedules_failing", "Stored schedules whose latest tick this replica could not enqueue.", nil, func() int {
+	const help = "Stored schedules whose latest tick this replica could not enqueue. `schedules list` marks them."
+	m.Observe("queuebox_stored_schedules_failing", help, nil, func() int {
 		_, failing := s.runner.countStored()
 		return failing
 	})

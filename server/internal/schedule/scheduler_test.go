@@ -54,7 +54,6 @@ func ticks(h *replicatest.Replica) string {
 	return strings.Join(got, " ")
 }
 
-// Rules: SC6
 func TestScheduler_EveryReplicaRunsStoredSchedules(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		replicatest.Pass(1)
@@ -76,7 +75,6 @@ func TestScheduler_EveryReplicaRunsStoredSchedules(t *testing.T) {
 	})
 }
 
-// Rules: SC7
 func TestScheduler_ChangesNeitherRepeatNorInventTicks(t *testing.T) {
 	remove := func(h *replicatest.Replica) {
 		_, err := h.DeleteSchedule(h.T.Context(), access.Caller{}, "q", "s")
@@ -123,7 +121,6 @@ func TestScheduler_ChangesNeitherRepeatNorInventTicks(t *testing.T) {
 	}
 }
 
-// Rules: SC7
 func TestScheduler_UnchangedTimingKeepsDueTicks(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		for _, h := range []*replicatest.Replica{a, b} {
@@ -143,7 +140,6 @@ func TestScheduler_UnchangedTimingKeepsDueTicks(t *testing.T) {
 	})
 }
 
-// Rules: SC8
 func TestScheduler_DeletingAQueueDeletesItsSchedules(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.StoreSchedule(everySeconds(10))
@@ -165,7 +161,6 @@ func TestScheduler_DeletingAQueueDeletesItsSchedules(t *testing.T) {
 	})
 }
 
-// Rules: SC9
 func TestScheduler_AFailingScheduleIsReportedAndDelaysNoOther(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		retain := func(d time.Duration) {
@@ -195,7 +190,6 @@ func TestScheduler_AFailingScheduleIsReportedAndDelaysNoOther(t *testing.T) {
 	})
 }
 
-// Rules: SC10
 func TestScheduler_RunAndPreview(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
 		a.StoreSchedule(everySeconds(10))
@@ -221,7 +215,6 @@ func TestScheduler_RunAndPreview(t *testing.T) {
 	})
 }
 
-// Rules: SC5
 func TestScheduler_GroupCombinesWithAnyOverlap(t *testing.T) {
 	h := replicatest.New(t)
 	for _, overlap := range []string{"allow", "wait", "skip"} {
@@ -235,7 +228,6 @@ func TestScheduler_GroupCombinesWithAnyOverlap(t *testing.T) {
 	}
 }
 
-// Rules: SC6
 func TestScheduler_InvalidSchedulesStoreNothing(t *testing.T) {
 	h := replicatest.New(t, func(c *options.Options) { c.MaxSchedules = 1 })
 	for field, change := range map[string]func(*schedule.Spec){
@@ -262,7 +254,6 @@ func TestScheduler_InvalidSchedulesStoreNothing(t *testing.T) {
 	_ = replicatest.RequireReason(t, err, api.ReasonScheduleLimit)
 }
 
-// Rules: SC6
 func TestScheduler_ListsFileAndStoredSchedules(t *testing.T) {
 	h := replicatest.New(t)
 	spec := schedule.Spec{Queue: "mine", Name: "file", Cron: "@yearly", CatchUp: time.Minute, Missed: "all", Overlap: "allow", Payload: []byte("secret")}
@@ -295,7 +286,6 @@ func TestScheduler_ListsFileAndStoredSchedules(t *testing.T) {
 	require.Equal(t, "secret", string(got.Payload))
 }
 
-// Rules: A17
 func TestScheduler_TicksUseTheQuotaOfTheSchedulesOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
@@ -321,7 +311,6 @@ func TestScheduler_TicksUseTheQuotaOfTheSchedulesOwner(t *testing.T) {
 	})
 }
 
-// Rules: SC7
 func TestScheduler_NextRunFollowsTheWrite(t *testing.T) {
 	replicatest.WithReplicas(t, func(t *testing.T, a, _ *replicatest.Replica) {
 		a.Add(1)

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Rules: SC4
 func TestTicks_CronTicks(t *testing.T) {
 	const layout = "2006-01-02T15:04Z07:00"
 	// The first time of each case is the starting point, and the others are consecutive ticks.

@@ -17,8 +17,6 @@ import (
 )
 
 // The schema check must also work between readiness probes, and in a program that never calls Ready.
-//
-// Rules: D7
 func TestGuard_GateFollowsFailedCalls(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	inner, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})

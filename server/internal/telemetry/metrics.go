@@ -19,8 +19,10 @@ import (
 // Options.QueueLabels queues have their own.
 const OtherQueues = "(other)"
 
-// Metrics holds the broker's metrics, which docs/reference/metrics.md describes. It
-// implements dispatch.Metrics and batch.Metrics.
+// Metrics holds the broker's metrics. It implements dispatch.Metrics and batch.Metrics.
+//
+// Here and in other packages, a metric's help is its entry in docs/reference/metrics.md. The prefix
+// [STABLE] puts the metric under the compatibility promise.
 type Metrics struct {
 	collectors []prometheus.Collector
 
@@ -70,49 +72,105 @@ type laneSeries struct {
 // and of the triggers of claim statements.
 func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 	m := &Metrics{maxQueueLabels: maxQueueLabels, queues: map[string]*queueSeries{}, lanes: map[string]laneSeries{}}
-	m.enqueues = m.Vec("queuebox_messages_enqueued_total", "Messages inserted, however they were enqueued.", "queue")
-	m.duplicates = m.Vec("queuebox_enqueue_duplicates_total", "Messages deduplicated by their idempotency key.", "queue")
-	m.claims = m.Vec("queuebox_messages_claimed_total", "Messages delivered to workers, including claim replays.", "queue")
-	m.settlements = m.Vec("queuebox_messages_settled_total", "Settlements applied, by outcome.", "queue", "outcome")
-	m.rejections = m.Vec("queuebox_settlements_refused_total", "Settlements that changed nothing, by reason.", "queue", "reason")
-	m.cancels = m.Vec("queuebox_cancels_total", "Cancel requests, by resulting state.", "queue", "state")
-	m.revokes = m.Vec("queuebox_revokes_total", "RevokeClaim requests, by result.", "queue", "result")
-	m.redrives = m.Vec("queuebox_redriven_total", "Dead messages returned to pending by RedriveMessages.", "queue")
-	m.purges = m.Vec("queuebox_purged_total", "Messages deleted by PurgeMessages.", "queue")
-	m.deaths = m.Vec("queuebox_messages_dead_total", "Messages that became dead letters, by reason.", "queue", "reason")
-	m.reclaims = m.Vec("queuebox_leases_reclaimed_total", "Expired leases ended by a new claim or by the sweep.", "queue")
-	m.ingested = m.Vec("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result")
+	m.enqueues = m.Vec("queuebox_messages_enqueued_total",
+		"[STABLE] Messages inserted by enqueues, as follow-ups and by client transactions.", "queue")
+	m.duplicates = m.Vec("queuebox_enqueue_duplicates_total",
+		"Enqueued messages whose idempotency key already existed. A steady rate suggests unnecessary producer "+
+			"retries.", "queue")
+	m.claims = m.Vec("queuebox_messages_claimed_total",
+		"Messages delivered to workers, including replayed claims. A rate far above completions means that "+
+			"attempts fail.", "queue")
+	m.settlements = m.Vec("queuebox_messages_settled_total",
+		"[STABLE] Settlements that took effect, including those of client transactions, by outcome: `completed`, "+
+			"`retried`, `dead`, `released` or `cancelled`.", "queue", "outcome")
+	m.rejections = m.Vec("queuebox_settlements_refused_total",
+		"Settlements that the server refused: `claim_lost`, `claim_settled`, `message_not_found`, `row_locked` "+
+			"(usually, another transaction had locked the message), `idempotency_key_reused` (by a follow-up) or "+
+			"`batch_refused` (a follow-up named a closed or unknown batch). If `claim_lost` rises, renew or lengthen "+
+			"leases.", "queue", "reason")
+	m.cancels = m.Vec("queuebox_cancels_total",
+		"Cancel requests, by effect: `cancelled`, `requested` (the worker is asked to stop) or `finished` (too "+
+			"late).", "queue", "state")
+	m.revokes = m.Vec("queuebox_revokes_total",
+		"RevokeClaim requests, by the message's new state: `pending`, `dead` or `cancelled`. `not_claimed` counts "+
+			"requests that found no claim to revoke.", "queue", "result")
+	m.redrives = m.Vec("queuebox_redriven_total", "Dead letters returned to their queue.", "queue")
+	m.purges = m.Vec("queuebox_purged_total",
+		"Messages deleted by PurgeMessages. Each request is also logged.", "queue")
+	m.deaths = m.Vec("queuebox_messages_dead_total",
+		"[STABLE] New dead letters from any source: `rejected` (by a worker), `attempts_exhausted`, "+
+			"`lease_expired` (on the last attempt), `expired` or `idempotency_key_reused` (by a client transaction).", "queue", "reason")
+	m.reclaims = m.Vec("queuebox_leases_reclaimed_total",
+		"[STABLE] Expired leases, including those ended by `release_on_close`, counted when the message is claimed "+
+			"again or swept.", "queue")
+	m.ingested = m.Vec("queuebox_client_tx_ingested_total",
+		"Rows enqueued by client transactions: `inserted`, `duplicate` (dropped), `key_reused` (stored as a dead "+
+			"letter) or `refused` (cannot become a message; the log has the cause).", "result")
 	m.countIngested(&storage.IngestResult{})
 	seconds := []float64{.005, .025, .1, .5, 2.5, 10, 60, 300, 1800, 10800}
-	m.waitTimes = m.histogram("queuebox_message_wait_seconds", "Time from a message's ready time to its claim.", "queue", seconds)
-	m.runTimes = m.histogram("queuebox_message_run_seconds", "Time from a claim to its settlement.", "queue", seconds)
+	m.waitTimes = m.histogram("queuebox_message_wait_seconds",
+		"[STABLE] Time from when a message became ready until it was claimed, for each attempt, unless it follows "+
+			"an expired first attempt. It excludes time spent delayed or parked, and can be too low after a delay or "+
+			"an expired lease.", "queue", seconds)
+	m.runTimes = m.histogram("queuebox_message_run_seconds",
+		"[STABLE] Time from a claim to its completion, retry or dead-lettering. It covers only claims granted, "+
+			"renewed and settled through one replica, and no client transactions.", "queue", seconds)
 	m.other = m.newQueueSeries(OtherQueues)
 
-	renewals := m.Vec("queuebox_renewals_total", "Lease renewals, by result.", "result")
+	renewals := m.Vec("queuebox_renewals_total",
+		"Lease renewals: `ok` or `lost` (the claim was lost, or its row was locked). If `lost` rises, check for "+
+			"worker pauses and network delays.", "result")
 	m.RenewalsOK = renewals.WithLabelValues("ok")
 	m.RenewalsLost = renewals.WithLabelValues("lost")
-	m.claimStatements = m.Vec("queuebox_claim_statements_total", "Claim statements, by trigger.", "cause")
+	m.claimStatements = m.Vec("queuebox_claim_statements_total",
+		"Claim queries, by trigger: `call` (a request), `wake` (an enqueue, settlement or notification), `timer` "+
+			"(a delay or lease ended), `more` (the previous result was full) or `poll`. If `poll` dominates on a busy "+
+			"queue, notifications may not be arriving.", "cause")
 	for _, c := range causes {
 		m.claimStatements.WithLabelValues(c)
 	}
-	m.claimsLimited = m.Enum("queuebox_claims_limited_total", "Claim statements restricted by a queue limit.", "limit", "in_flight", "rate")
-	m.unclaims = m.Enum("queuebox_unclaims_total", "Claims undone because they could not be delivered.", "result", "unclaimed", "kept", "failed")
-	m.notificationsSent = m.Enum("queuebox_notifications_sent_total", "Notifications sent to other replicas.", "result", "ok", "failed")
-	m.signals = m.Enum("queuebox_signals_total", "Claim signals sent on streams.", "signal", "lost", "stop_requested")
-	m.claimsLost = m.Enum("queuebox_claims_lost_total", "Claims ended by lease expiry or revocation.", "component", "pull", "outbox", "inbox")
+	m.claimsLimited = m.Enum("queuebox_claims_limited_total",
+		"Claim queries that reached a queue limit: `in_flight` for `max_in_flight`, or `rate` for "+
+			"`max_claims_per_second`.", "limit", "in_flight", "rate")
+	m.unclaims = m.Enum("queuebox_unclaims_total",
+		"Claims undone because the messages could not be sent: `unclaimed` (returned to the queue), `kept` (no "+
+			"current claim) or `failed` (the messages wait for their leases to expire).", "result", "unclaimed", "kept", "failed")
+	m.notificationsSent = m.Enum("queuebox_notifications_sent_total",
+		"Notifications to other replicas: `ok` or `failed` (retried about once a second).", "result", "ok", "failed")
+	m.signals = m.Enum("queuebox_signals_total",
+		"Signals sent on streams: `lost` (usually after RevokeClaim) or `stop_requested` (after Cancel).", "signal", "lost", "stop_requested")
+	m.claimsLost = m.Enum("queuebox_claims_lost_total",
+		"Claims ended by lease expiry or revocation, by holder: `pull` (an application's worker), `outbox` (a "+
+			"relay destination) or `inbox` (a relay router).", "component", "pull", "outbox", "inbox")
 
-	m.notificationsReceived = m.counter("queuebox_notifications_received_total", "Notifications received from the database.")
-	m.panics = m.counter("queuebox_panics_total", "Panics recovered while serving requests.")
-	m.StreamLeasesEnded = m.counter("queuebox_stream_leases_ended_total", "Leases ended by release_on_close.")
-	m.SlowStreams = m.counter("queuebox_slow_streams_closed_total", "Streams closed because the client stopped reading.")
-	m.listenConnected = m.gauge("queuebox_listen_connected", "1 while the notification connection is up.")
-	m.HeartbeatStreams = m.gauge("queuebox_heartbeat_streams", "Open Heartbeat streams.")
-	m.StreamBytes = m.gauge("queuebox_stream_bytes", "Estimated memory held by pending stream requests.")
+	m.notificationsReceived = m.counter("queuebox_notifications_received_total",
+		"Notifications received from other replicas. If it stalls while they enqueue messages that their own "+
+			"workers do not claim at once, run `doctor`.")
+	m.panics = m.counter("queuebox_panics_total",
+		"Recovered panics, each of which is a bug. The log has the stack trace under the call's `error_id`.")
+	m.StreamLeasesEnded = m.counter("queuebox_stream_leases_ended_total",
+		"Leases ended by `release_on_close`, as when workers exit without settling.")
+	m.SlowStreams = m.counter("queuebox_slow_streams_closed_total",
+		"Streams closed because the client did not read for 10 seconds.")
+	m.listenConnected = m.gauge("queuebox_listen_connected",
+		"1 while the `LISTEN` connection is up; otherwise the replica polls. It is also 0 on engines without "+
+			"notifications, and behind a pooler that prevents them.")
+	m.HeartbeatStreams = m.gauge("queuebox_heartbeat_streams",
+		"[STABLE] Open Heartbeat streams. A sudden drop suggests a network failure or a load balancer timeout.")
+	m.StreamBytes = m.gauge("queuebox_stream_bytes",
+		"Estimated bytes of memory used by stream requests in progress. At half of `--max-stream-bytes`, the "+
+			"server pauses reading.")
 
-	m.batchRejections = m.Enum("queuebox_batch_rejected_total", "Requests rejected because their lane was full.", "lane", lanes...)
-	m.batchSplits = m.Enum("queuebox_batch_splits_total", "Failed batches that were split and retried.", "lane", lanes...)
-	requests := m.Vec("queuebox_batch_requests_total", "Requests included in batches.", "lane")
-	items := m.histogram("queuebox_batch_items", "Messages per batch.", "lane", prometheus.ExponentialBuckets(1, 4, 6))
+	m.batchRejections = m.Enum("queuebox_batch_rejected_total",
+		"Requests rejected with `TOO_MANY_WAITERS` because their lane was full. A lane holds 20,000 messages or 64 "+
+			"MiB, and one client connection may use half of that.", "lane", lanes...)
+	m.batchSplits = m.Enum("queuebox_batch_splits_total",
+		"Failed batches that were split and retried, usually because another transaction had locked an idempotency "+
+			"or ordering key.", "lane", lanes...)
+	requests := m.Vec("queuebox_batch_requests_total",
+		"Requests included in write batches. Sustained traffic in the lane `lock_wait` suggests that a transaction "+
+			"was left open.", "lane")
+	items := m.histogram("queuebox_batch_items", "Messages per write batch.", "lane", prometheus.ExponentialBuckets(1, 4, 6))
 	for _, lane := range lanes {
 		m.lanes[lane] = laneSeries{items.WithLabelValues(lane), requests.WithLabelValues(lane)}
 	}

@@ -21,10 +21,19 @@ func Protocol() relay.Protocol {
 
 // endpoint has the options that sources and destinations share.
 type endpoint struct {
-	URL      string       `yaml:"url"`
-	Username string       `yaml:"username"`
+	// Required. `amqp://HOST:PORT/VHOST`, or `amqps://` for TLS. The default virtual host is `/`. A URL
+	// with credentials or a query is refused.
+	URL string `yaml:"url"`
+	// The user name. With a client certificate and no user name, QueueBox logs in with the certificate
+	// (SASL `EXTERNAL`).
+	// Default: `guest`.
+	Username string `yaml:"username"`
+	// A [secret](relay.md#secrets) with the user's password.
+	// Default: `guest`.
 	Password relay.Secret `yaml:"password"`
-	TLS      *relay.TLS   `yaml:"tls"`
+	// [TLS settings](relay.md#tls) for `amqps://`.
+	// Default: System certificates.
+	TLS *relay.TLS `yaml:"tls"`
 
 	name string
 	tls  *tls.Config

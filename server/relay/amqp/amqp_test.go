@@ -10,7 +10,6 @@ import (
 	"github.com/queuebox/queuebox/server/relay/amqp"
 )
 
-// Rules: RL1
 func TestAMQP_InvalidOptionsNameTheirPath(t *testing.T) {
 	t.Parallel()
 	const secret = "hunter2"

@@ -19,12 +19,14 @@ import (
 // receiver consumes an existing RabbitMQ queue.
 type receiver struct {
 	Endpoint endpoint `yaml:",inline"`
-	Queue    string   `yaml:"queue"`
-	Prefetch int      `yaml:"prefetch"`
+	// Required. The RabbitMQ queue. To choose the QueueBox queue, set `queue` outside the `amqp` block.
+	Queue string `yaml:"queue"`
+	// The maximum number of unacknowledged messages that a replica holds in memory, up to 65535.
+	Prefetch int `yaml:"prefetch" default:"256"`
 }
 
 func newReceiver(s *relay.Section) (relay.Receiver, error) {
-	r := &receiver{Prefetch: 256}
+	r := &receiver{}
 	if err := s.Decode(r); err != nil {
 		return nil, err
 	}
@@ -52,7 +54,7 @@ func (r *receiver) Consume(ctx context.Context, s *relay.Source) error {
 }
 
 // consume stores the messages of one subscription. A quorum queue discards a message that has been
-// returned too often, so consume asks only for as many messages as it can store (IN7). It returns nil
+// returned too often, so consume asks only for as many messages as it can store. It returns nil
 // when there is room for a larger subscription.
 func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *relay.Source) error {
 	prefetch := s.AwaitRoom(ctx, r.Prefetch)
@@ -123,7 +125,7 @@ func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *rel
 }
 
 // eventOf converts a delivery to an event. The optional message-id property becomes the event's
-// BrokerID, which the relay can use for deduplication (IN5).
+// BrokerID, which the relay can use for deduplication.
 func eventOf(d *amqp091.Delivery) relay.Event {
 	headers := make(map[string]string, len(d.Headers)+1)
 	if d.CorrelationId != "" {

@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/server/relay/internal/link"
 )
 
-// sender publishes persistent, mandatory messages and waits for their confirmations (OB10).
+// sender publishes persistent, mandatory messages and waits for their confirmations.
 type sender struct {
 	endpoint             endpoint
 	exchange, routingKey *expr.Template
@@ -24,12 +24,17 @@ type sender struct {
 	blocked atomic.Pointer[amqp091.Blocking]
 }
 
+type senderSpec struct {
+	Endpoint endpoint `yaml:",inline"`
+	// The exchange, with optional `{{ }}` expressions.
+	// Default: The default exchange.
+	Exchange string `yaml:"exchange"`
+	// The routing key, with optional `{{ }}` expressions. Required without `exchange`.
+	RoutingKey string `yaml:"routing-key"`
+}
+
 func newSender(s *relay.Section) (relay.Sender, error) {
-	var spec struct {
-		Endpoint   endpoint `yaml:",inline"`
-		Exchange   string   `yaml:"exchange"`
-		RoutingKey string   `yaml:"routing-key"`
-	}
+	var spec senderSpec
 	err := s.Decode(&spec)
 	if err != nil {
 		return nil, err

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Rules: RL2, RL3
 func TestExpr_Payload(t *testing.T) {
 	const numbers = `[12345678,9007199254740993,-9223372036854775808,18446744073709551615,1.5,null,{"a":"<é>","b":true}]`
 	list := "[" + strings.Repeat("1,", 999) + "1]"
@@ -50,7 +49,6 @@ func TestExpr_Payload(t *testing.T) {
 	}
 }
 
-// Rules: RL3
 func TestExpr_Template(t *testing.T) {
 	template, err := NewEnv(false).Template("a/{{ body }}/{{topic}}.")
 	require.NoError(t, err)
@@ -78,7 +76,6 @@ func TestExpr_Template(t *testing.T) {
 	}
 }
 
-// Rules: RL2
 func TestExpr_ConditionMustBeBoolean(t *testing.T) {
 	x, err := NewEnv(false).Compile("body", Condition)
 	require.NoError(t, err)
@@ -117,7 +114,6 @@ func TestExpr_EvaluationErrorsQuoteNoValue(t *testing.T) {
 	}
 }
 
-// Rules: RL1
 func TestExpr_YAMLFunctionsAreRefusedAtStartup(t *testing.T) {
 	for _, source := range []string{`yaml.encode(body)`, `yaml.parse(topic)`} {
 		_, err := NewEnv(false).Compile(source, Any)

@@ -6,7 +6,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Rules: IN10
 func TestForm_BodyHoldsTheFieldsOfAForm(t *testing.T) {
 	x, err := NewEnv(false).Compile("body", Any)
 	require.NoError(t, err)

@@ -19,7 +19,6 @@ func evaluate(t *testing.T, source string, in *Input) (string, error) {
 	return string(data), err
 }
 
-// Rules: RL3
 func TestSent_UntouchedValuesKeepTheirText(t *testing.T) {
 	for _, value := range []string{
 		`12345678901234567.89`, `10.00`, `1e400`, `1E-400`, `123456789012345678901234567890`, `-0`, `-0.0`, `null`, `true`,
@@ -43,7 +42,6 @@ func TestSent_UntouchedValuesKeepTheirText(t *testing.T) {
 	}
 }
 
-// Rules: RL3
 func TestSent_FunctionsComputeWithValuesFromThePayload(t *testing.T) {
 	const payload = `{"d": 10.50, "i": 1, "z": 0.0, "s": "a\u0062", "l": [1.50, "x"], "t": ["a", "b"], "o": {"ab": 2.0}, "n": null, "b": true, "m": [{"k": [1]}]}`
 	for _, source := range []string{
@@ -66,7 +64,6 @@ func TestSent_FunctionsComputeWithValuesFromThePayload(t *testing.T) {
 	}
 }
 
-// Rules: RL3
 func TestSent_AComputedDecimalIsNotAKey(t *testing.T) {
 	x, err := NewEnv(false).Compile("body + body", Text)
 	require.NoError(t, err)
@@ -82,7 +79,6 @@ func compressed[W io.WriteCloser](newWriter func(io.Writer) W, text string) stri
 	return out.String()
 }
 
-// Rules: RL9
 func TestSent_ExpressionsReadACompressedPayload(t *testing.T) {
 	zipped := compressed(gzip.NewWriter, "[7]")
 	for _, tt := range []struct {
@@ -113,7 +109,6 @@ func TestSent_ExpressionsReadACompressedPayload(t *testing.T) {
 	}
 }
 
-// Rules: RL9
 func TestSent_ALargeDecompressedPayloadIsNotRetained(t *testing.T) {
 	payload := compressed(gzip.NewWriter, "[7]"+strings.Repeat(" ", 2<<20))
 	in := &Input{Raw: []byte(payload), Attributes: map[string]string{"content-encoding": "gzip"}}

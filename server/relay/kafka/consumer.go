@@ -35,13 +35,20 @@ type consumer struct {
 	topics []string
 }
 
+type consumerSpec struct {
+	Cluster clusterSpec `yaml:",inline"`
+	// Required. The topics to read.
+	Topics []string `yaml:"topics"`
+	// Required. The consumer group. QueueBox replicas divide the partitions among themselves. Give each
+	// source its own group.
+	Group string `yaml:"group"`
+	// How long Kafka waits for a failed QueueBox replica before it reassigns the partitions. By
+	// default, brokers accept 6 s to 30 min.
+	SessionTimeout time.Duration `yaml:"session-timeout" default:"30s"`
+}
+
 func newConsumer(s *relay.Section) (relay.Receiver, error) {
-	spec := struct {
-		Cluster        clusterSpec   `yaml:",inline"`
-		Topics         []string      `yaml:"topics"`
-		Group          string        `yaml:"group"`
-		SessionTimeout time.Duration `yaml:"session-timeout"`
-	}{SessionTimeout: 30 * time.Second}
+	var spec consumerSpec
 	if err := s.Decode(&spec); err != nil {
 		return nil, err
 	}
@@ -73,7 +80,7 @@ func newConsumer(s *relay.Section) (relay.Receiver, error) {
 		kgo.KeepControlRecords(),
 		kgo.KeepRetryableFetchErrors(), // makes PollRecords report a missing topic
 		// Commit only the offsets that Consume passes to MarkCommitRecords after storing the records.
-		// The client commits those offsets every second, on a rebalance and in Close (IN7).
+		// The client commits those offsets every second, on a rebalance and in Close.
 		kgo.AutoCommitMarks(), kgo.AutoCommitInterval(time.Second),
 	)}, nil
 }
@@ -194,7 +201,7 @@ func eventOf(r *kgo.Record) relay.Event {
 		Body: r.Value, ContentType: headers[contentTypeHeader], Headers: headers, Topic: r.Topic, Key: string(r.Key),
 		EmptyKey: r.Key != nil && len(r.Key) == 0, Tombstone: r.Value == nil,
 		// Offsets restart at zero when a topic is recreated. Include the timestamp in the id, so that a
-		// new record is not discarded as a duplicate of an old one (IN5).
+		// new record is not discarded as a duplicate of an old one.
 		BrokerID: fmt.Sprintf("%s/%d/%d/%d", r.Topic, r.Partition, r.Offset, r.Timestamp.UnixMilli()),
 	}
 }

@@ -31,13 +31,23 @@ const contentTypeHeader = "content-type"
 
 // clusterSpec holds the options that sources and destinations share.
 type clusterSpec struct {
-	Brokers []string   `yaml:"brokers"`
-	TLS     *relay.TLS `yaml:"tls"`
-	SASL    *struct {
-		Mechanism string       `yaml:"mechanism"`
-		Username  string       `yaml:"username"`
-		Password  relay.Secret `yaml:"password"`
-	} `yaml:"sasl"`
+	// Required. `HOST:PORT` of one or more brokers of the cluster.
+	Brokers []string `yaml:"brokers"`
+	// `{}` enables TLS with the system's trusted certificates. See [TLS](relay.md#tls).
+	// Default: No TLS.
+	TLS *relay.TLS `yaml:"tls"`
+	// Enables SASL authentication.
+	SASL *saslSpec `yaml:"sasl"`
+}
+
+type saslSpec struct {
+	// `plain`, `scram-sha-256` or `scram-sha-512`. Without `tls`, `plain` sends the password
+	// unencrypted.
+	Mechanism string `yaml:"mechanism"`
+	// The user name.
+	Username string `yaml:"username"`
+	// A [secret](relay.md#secrets) with the user's password.
+	Password relay.Secret `yaml:"password"`
 }
 
 // options validates c and returns the options for connecting to the cluster.
@@ -48,7 +58,7 @@ func (c *clusterSpec) options(s *relay.Section) ([]kgo.Opt, error) {
 	for i, address := range c.Brokers {
 		host, port, _ := net.SplitHostPort(address)
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || host == "" || strings.ContainsAny(host, "/@,") {
-			// The error omits the value, which could be a URL with a password (RL6).
+			// The error omits the value, which could be a URL with a password.
 			return nil, s.Errorf(fmt.Sprintf("brokers[%d]", i), "want HOST:PORT, such as kafka.example:9092")
 		}
 	}

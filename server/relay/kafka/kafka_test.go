@@ -11,7 +11,6 @@ import (
 
 // The tests that need a broker are in test/relay.
 
-// Rules: RL1
 func TestKafka_ErrorsNameTheOption(t *testing.T) {
 	for _, c := range []struct{ section, options, want string }{
 		{"destinations", `topic: t`, "brokers: is required"},

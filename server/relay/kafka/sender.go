@@ -36,11 +36,14 @@ type sender struct {
 	batched, single producer
 }
 
+type senderSpec struct {
+	Cluster clusterSpec `yaml:",inline"`
+	// Required. The topic, with optional `{{ }}` expressions. QueueBox does not create topics.
+	Topic string `yaml:"topic"`
+}
+
 func newSender(s *relay.Section) (relay.Sender, error) {
-	var spec struct {
-		Cluster clusterSpec `yaml:",inline"`
-		Topic   string      `yaml:"topic"`
-	}
+	var spec senderSpec
 	if err := s.Decode(&spec); err != nil {
 		return nil, err
 	}
@@ -58,7 +61,7 @@ func newSender(s *relay.Section) (relay.Sender, error) {
 		}
 	}
 	// The client enables Kafka's idempotent producer by default, so its own retries do not
-	// duplicate records (OB9).
+	// duplicate records.
 	opts = append(opts,
 		kgo.RequiredAcks(kgo.AllISRAcks()),
 		kgo.AllowIdempotentProduceCancellation(),
@@ -181,7 +184,7 @@ func recordTime(name, value string) (time.Time, bool) {
 }
 
 // producer creates its Kafka client on first use. A client starts goroutines, which must not happen
-// while the configuration is only being validated (RL1).
+// while the configuration is only being validated.
 type producer struct {
 	opts []kgo.Opt
 	// turn, if not nil, is a semaphore that limits the client to one unacknowledged record.

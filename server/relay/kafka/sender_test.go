@@ -13,7 +13,6 @@ import (
 	"github.com/queuebox/queuebox/server/relay/expr"
 )
 
-// Rules: OB6
 func TestSender_RefusedConnectionIsUnreachable(t *testing.T) {
 	closed, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)

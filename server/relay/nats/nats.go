@@ -23,12 +23,19 @@ func Protocol() relay.Protocol {
 
 // endpoint has the options that sources and destinations share.
 type endpoint struct {
-	URL         string       `yaml:"url"`
-	Username    string       `yaml:"username"`
-	Password    relay.Secret `yaml:"password"`
-	Token       relay.Secret `yaml:"token"`
+	// Required. `nats://HOST:PORT`, or `tls://` to require TLS. Separate the servers of a cluster with
+	// commas; other servers are not discovered. A URL with credentials is refused.
+	URL string `yaml:"url"`
+	// The user name.
+	Username string `yaml:"username"`
+	// A [secret](relay.md#secrets) with the user's password.
+	Password relay.Secret `yaml:"password"`
+	// A [secret](relay.md#secrets) with an authentication token.
+	Token relay.Secret `yaml:"token"`
+	// A [secret](relay.md#secrets) with the contents of a `.creds` file.
 	Credentials relay.Secret `yaml:"credentials"`
-	TLS         *relay.TLS   `yaml:"tls"`
+	// Enables [TLS](relay.md#tls).
+	TLS *relay.TLS `yaml:"tls"`
 
 	options []nats.Option
 }

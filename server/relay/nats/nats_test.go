@@ -10,7 +10,6 @@ import (
 	"github.com/queuebox/queuebox/server/relay/nats"
 )
 
-// Rules: RL1
 func TestNATS_InvalidOptionsNameTheirPath(t *testing.T) {
 	t.Parallel()
 	const secret = "hunter2"

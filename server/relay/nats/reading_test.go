@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Rules: M10
 func TestReading_DeletingAStoredMessageIsNoLoss(t *testing.T) {
 	stopped := func(state jetstream.StreamState) reading {
 		return reading{
@@ -28,8 +27,6 @@ func TestReading_DeletingAStoredMessageIsNoLoss(t *testing.T) {
 }
 
 // There, each acknowledgement can move the stream's start past the consumer.
-//
-// Rules: M10
 func TestReading_BatchesOfAWorkQueueAreNotChecked(t *testing.T) {
 	for retention, want := range map[jetstream.RetentionPolicy]bool{
 		jetstream.LimitsPolicy: true, jetstream.InterestPolicy: false, jetstream.WorkQueuePolicy: false,

@@ -25,11 +25,21 @@ const defaultAckWait = 30 * time.Second
 // receiver reads a stream through a durable pull consumer.
 type receiver struct {
 	Endpoint endpoint `yaml:",inline"`
-	Stream   string   `yaml:"stream"`
-	Consumer string   `yaml:"consumer"`
-	// If MaxAckPending or AckWait is zero, an existing consumer keeps its own value.
-	MaxAckPending int           `yaml:"max-ack-pending"`
-	AckWait       time.Duration `yaml:"ack-wait"`
+	// Required. The stream.
+	Stream string `yaml:"stream"`
+	// Required. The durable pull consumer, which all replicas share. If it is missing, QueueBox creates
+	// one that reads the whole stream. To filter subjects or start elsewhere, create the consumer
+	// yourself.
+	Consumer string `yaml:"consumer"`
+	// The maximum number of unacknowledged messages of the consumer, across all replicas. With `1`, the
+	// source stores messages in the stream's order, but only one per database transaction. A value such
+	// as `256` is much faster and does not keep order.
+	// Default: An existing consumer's value, otherwise `1`.
+	MaxAckPending int `yaml:"max-ack-pending"`
+	// How long NATS waits before it redelivers the messages that a failed QueueBox replica had
+	// received.
+	// Default: An existing consumer's value, otherwise `30s`.
+	AckWait time.Duration `yaml:"ack-wait"`
 }
 
 func newReceiver(s *relay.Section) (relay.Receiver, error) {
@@ -95,7 +105,7 @@ func (r *receiver) open(ctx context.Context, js jetstream.JetStream) (jetstream.
 	consumer, err := js.Consumer(ctx, r.Stream, r.Consumer)
 	if errors.Is(err, jetstream.ErrConsumerNotFound) {
 		// By default, allow only one unacknowledged message, so that a later message cannot overtake
-		// one that is redelivered (IN7).
+		// one that is redelivered.
 		return js.CreateConsumer(ctx, r.Stream, jetstream.ConsumerConfig{
 			Durable: r.Consumer, AckPolicy: jetstream.AckExplicitPolicy,
 			MaxAckPending: cmp.Or(r.MaxAckPending, 1), AckWait: cmp.Or(r.AckWait, defaultAckWait),
@@ -309,7 +319,7 @@ func eventOf(m jetstream.Msg, metadata *jetstream.MsgMetadata) relay.Event {
 	return relay.Event{
 		Body: m.Data(), ContentType: contentType, Headers: headers, Topic: m.Subject(),
 		// Sequence numbers restart when a stream is recreated. Include the timestamp in the id, so that
-		// a new message is not discarded as a duplicate of an old one (IN5).
+		// a new message is not discarded as a duplicate of an old one.
 		BrokerID: fmt.Sprintf("%s/%d/%d", metadata.Stream, metadata.Sequence.Stream, metadata.Timestamp.UnixNano()),
 	}
 }

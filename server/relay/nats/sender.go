@@ -31,11 +31,16 @@ const (
 )
 
 // sender publishes messages to NATS. Unless Core is set, it waits for JetStream to acknowledge each
-// one (OB11).
+// one.
 type sender struct {
 	Endpoint endpoint `yaml:",inline"`
-	Subject  string   `yaml:"subject"`
-	Core     bool     `yaml:"core"`
+	// Required. The subject, with optional `{{ }}` expressions. An expression's result may contain dots
+	// and so add levels to the subject. Start the subject with fixed text to limit the subjects to
+	// which a message can be published.
+	Subject string `yaml:"subject"`
+	// Publish with core NATS instead of JetStream. A message is completed when the NATS server has read
+	// it, and **is lost if no subscriber receives it**.
+	Core bool `yaml:"core"`
 
 	subject *expr.Template
 	shared  link.Shared[*connection]

@@ -19,7 +19,6 @@ func (d *deniedStreams) Stream(context.Context, string) (jetstream.Stream, error
 	return nil, context.DeadlineExceeded
 }
 
-// Rules: M10
 func TestWatch_UnansweredCheckDoesNotDelayEveryBatch(t *testing.T) {
 	js := &deniedStreams{}
 	w := &watcher{js: js}
@@ -30,7 +29,6 @@ func TestWatch_UnansweredCheckDoesNotDelayEveryBatch(t *testing.T) {
 	require.Equal(t, 1, js.requests)
 }
 
-// Rules: M10
 func TestWatch_JumpIsFoundAnywhereInABatch(t *testing.T) {
 	// batch returns the messages of a consumer whose backlog ends at sequence number 300.
 	batch := func(sequences ...uint64) (messages []*jetstream.MsgMetadata) {

@@ -19,24 +19,33 @@ import (
 )
 
 type authSpec struct {
+	// `{username: NAME, password: SECRET}`.
 	Basic *struct {
 		Username string       `yaml:"username"`
 		Password relay.Secret `yaml:"password"`
 	} `yaml:"basic"`
+	// A [secret](relay.md#secrets), sent as `Authorization: Bearer ...`.
 	Bearer *relay.Secret `yaml:"bearer"`
+	// `{name: NAME, value: SECRET}`.
 	Header *struct {
 		Name  string       `yaml:"name"`
 		Value relay.Secret `yaml:"value"`
 	} `yaml:"header"`
+	// The OAuth2 client credentials flow.
 	OAuth2 *oauth2Spec `yaml:"oauth2"`
 }
 
 type oauth2Spec struct {
-	TokenURL     string            `yaml:"token-url"`
-	ClientID     string            `yaml:"client-id"`
-	ClientSecret relay.Secret      `yaml:"client-secret"`
-	Scopes       []string          `yaml:"scopes"`
-	Params       map[string]string `yaml:"params"`
+	// Required. The token endpoint.
+	TokenURL string `yaml:"token-url"`
+	// Required. The client's ID.
+	ClientID string `yaml:"client-id"`
+	// Required. A [secret](relay.md#secrets).
+	ClientSecret relay.Secret `yaml:"client-secret"`
+	// A list of scopes to request.
+	Scopes []string `yaml:"scopes"`
+	// Further parameters, such as `{audience: billing}`.
+	Params map[string]string `yaml:"params"`
 }
 
 func basicCredential(username, password string) string {
@@ -105,7 +114,7 @@ func newTokenSource(s *relay.Section, spec *oauth2Spec, transport *http.Transpor
 		params.Set(name, value)
 	}
 	// Clone the destination's transport, so that token requests use the same proxy and the same
-	// restriction on IP addresses (OB8).
+	// restriction on IP addresses.
 	if transport = transport.Clone(); transport.TLSClientConfig != nil {
 		transport.TLSClientConfig.ServerName = "" // the configured name is for the destination only
 	}
@@ -140,7 +149,7 @@ func (t *tokenSource) get(ctx context.Context, rejected *oauth2.Token) (*oauth2.
 	return token, nil
 }
 
-// tokenError removes the URL and the response body from err, because either may hold a secret (RL6).
+// tokenError removes the URL and the response body from err, because either may hold a secret.
 func tokenError(err error) error {
 	if failed, ok := errors.AsType[*url.Error](err); ok {
 		return failed.Err

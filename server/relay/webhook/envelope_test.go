@@ -37,7 +37,6 @@ func gzipped(text string) string {
 	return out.String()
 }
 
-// Rules: RL9
 func TestEnvelope_ACompressedWebhookIsVerifiedAndForwardedAsSent(t *testing.T) {
 	url, requests := capture(t)
 	in := startInbox(t, fmt.Sprintf(`
@@ -58,7 +57,6 @@ destinations: {d: {http: {url: %q%s}}}`, url, loopback))
 	}
 }
 
-// Rules: RL9
 func TestEnvelope_APresetFindsItsIDInACompressedBody(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: stripe, secrets: [{env: NEW}]}}}}")
 	const text = `{"id": "evt_1", "type": "charge.succeeded"}`
@@ -70,7 +68,6 @@ func TestEnvelope_APresetFindsItsIDInACompressedBody(t *testing.T) {
 	in.expect(t, 200, "s", gzipped(text), signature(gzipped(text)), "Content-Encoding: gzip")
 }
 
-// Rules: RL10
 func TestEnvelope_TheCloudEventsSDKReadsWhatItSent(t *testing.T) {
 	modes := map[string]func(context.Context, string, event.Event) (*http.Request, error){
 		"binary": cehttp.NewHTTPRequestFromEvent,

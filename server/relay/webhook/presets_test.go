@@ -60,7 +60,6 @@ func signTwilio(secret, text string) string {
 	return "X-Twilio-Signature: " + base64.StdEncoding.EncodeToString(mac(sha1.New, secret, text))
 }
 
-// Rules: IN10
 func TestPresets_SupplyTheIDAndTopic(t *testing.T) {
 	const token = "I-Twilio-Idempotency-Token: t"
 	for _, c := range []struct {
@@ -89,7 +88,6 @@ func TestPresets_SupplyTheIDAndTopic(t *testing.T) {
 	}
 }
 
-// Rules: IN10
 func TestPresets_RequestsWithoutAnIDAreIdentifiedByTheirSignedContent(t *testing.T) {
 	id := func(scheme, query, body string, headers ...string) string {
 		return receiverFor(t, scheme).event(requestTo("/inbox/s"+query, body, headers...), []byte(body)).DeliveryID
@@ -102,7 +100,6 @@ func TestPresets_RequestsWithoutAnIDAreIdentifiedByTheirSignedContent(t *testing
 	require.NotEqual(t, id("slack", "", closed, signSlack(newSecret, closed, 1)...), id("slack", "", closed, signSlack(newSecret, closed, 2)...))
 }
 
-// Rules: IN10
 func TestPresets_TraceUsesThePreset(t *testing.T) {
 	config, err := parse("sources: {s: {http: {verify: {scheme: slack, secrets: [{env: NEW}]}}}}", Protocol())
 	require.NoError(t, err)
@@ -111,7 +108,6 @@ func TestPresets_TraceUsesThePreset(t *testing.T) {
 	require.Regexp(t, `(?s)key "s:7".*topic: /deploy`, strings.Join(trace.Lines, "\n"))
 }
 
-// Rules: IN10
 func TestPresets_SlackHandshakes(t *testing.T) {
 	in, now := startInbox(t, "sources: {s: {http: {verify: {scheme: slack, secrets: [{env: NEW}, {env: OLD}]}}, queue-settings: {max-messages: 1}}}"), time.Now().Unix()
 	const challenge = `{"type": "url_verification", "challenge": "abc"}`
@@ -126,7 +122,6 @@ func TestPresets_SlackHandshakes(t *testing.T) {
 	in.expect(t, 429, "s", command, signSlack(newSecret, command, now)...)
 }
 
-// Rules: IN10
 func TestPresets_TwilioGetsEmptyTwiML(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: twilio, secrets: [{env: NEW}]}}}}")
 	for range 2 {
@@ -134,7 +129,6 @@ func TestPresets_TwilioGetsEmptyTwiML(t *testing.T) {
 	}
 }
 
-// Rules: IN10
 func TestPresets_TwilioSignsThePublicURL(t *testing.T) {
 	const json, public = `{"a": 1}`, ", url: 'https://public.example/sms?ignored=1#rc=2'"
 	hashed := fmt.Sprintf("/inbox/s?bodySHA256=%x", sha256.Sum256([]byte(json)))
@@ -173,8 +167,6 @@ func TestPresets_TwilioSignsThePublicURL(t *testing.T) {
 }
 
 // These are the settings in docs/reference/relay-http.md.
-//
-// Rules: IN2
 func TestPresets_GenericOptionsFitOtherSenders(t *testing.T) {
 	const body = `{"a": 1}`
 	sum := func(text string) []byte { return mac(sha256.New, newSecret, text) }
@@ -195,7 +187,6 @@ func TestPresets_GenericOptionsFitOtherSenders(t *testing.T) {
 	}
 }
 
-// Rules: IN10
 func TestPresets_FailedVerificationSaysWhy(t *testing.T) {
 	now := time.Now().Unix()
 	for _, c := range []struct {
@@ -215,7 +206,6 @@ func TestPresets_FailedVerificationSaysWhy(t *testing.T) {
 	}
 }
 
-// Rules: IN10
 func TestPresets_FailedVerificationsAreLoggedAtALimitedRate(t *testing.T) {
 	var log bytes.Buffer
 	t.Run("server", func(t *testing.T) { // stops the server before the log is read
@@ -248,7 +238,6 @@ func TestPresets_RefusedRequestsAreLoggedAtALimitedRate(t *testing.T) {
 	require.Equal(t, 1, strings.Count(log.String(), "rate limit is exceeded"), log.String())
 }
 
-// Rules: IN11
 func TestPresets_OversizedTwilioEventIsVerified(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: twilio, secrets: [{env: NEW}]}}}}")
 	value := strings.Repeat("x", 50*maxPayload)
@@ -260,7 +249,6 @@ func TestPresets_OversizedTwilioEventIsVerified(t *testing.T) {
 	}
 }
 
-// Rules: IN11
 func TestPresets_OversizedEventsAreVerifiedBeyondTheBufferLimit(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: github, secrets: [{env: NEW}]}}}}")
 	address, err := url.Parse(in.url)

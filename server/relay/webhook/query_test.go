@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Rules: IN6
 func TestQuery_ASignedQueryParameterReachesTheDestination(t *testing.T) {
 	url, requests := capture(t)
 	in := startInbox(t, fmt.Sprintf(`
@@ -23,8 +22,6 @@ destinations: {d: {send-attributes: [query-order, query-step, query-token, http-
 }
 
 // A rejected event is stored whole, so the event itself must lack the other parameters.
-//
-// Rules: IN6
 func TestQuery_OnlyListedQueryParametersBecomePartOfAnEvent(t *testing.T) {
 	const target = "/inbox/s?token=hidden&order=a+b%21&order=c;d&Order=hidden&Step=100%&empty"
 	r := receiverFor(t, "twilio")
@@ -39,7 +36,6 @@ func TestQuery_OnlyListedQueryParametersBecomePartOfAnEvent(t *testing.T) {
 	require.NotContains(t, fmt.Sprint(e), "hidden")
 }
 
-// Rules: RL1
 func TestQuery_KeptQueryParametersNeedDistinctNames(t *testing.T) {
 	for _, names := range []string{`a, ""`, `a, A`} {
 		_, err := parse("sources: {s: {http: {verify: {scheme: none}, keep-query: ["+names+"]}}}", Protocol())

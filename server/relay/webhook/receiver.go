@@ -20,10 +20,18 @@ import (
 )
 
 type receiverSpec struct {
-	Verify    verifySpec `yaml:"verify"`
-	Rate      float64    `yaml:"rate"`
-	Always200 bool       `yaml:"always-200"`
-	KeepQuery []string   `yaml:"keep-query"`
+	// Required. How the source authenticates senders.
+	Verify verifySpec `yaml:"verify"`
+	// The maximum number of requests per second on each replica, with a burst of one second's worth.
+	// Requests that fail verification do not count.
+	// Default: No limit.
+	Rate float64 `yaml:"rate"`
+	// If `true`, the source answers 200 instead of 202, for senders that count 202 as a failure.
+	Always200 bool `yaml:"always-200"`
+	// Query parameters to store, such as `[order]`. Each becomes the attribute `query-NAME`, in
+	// lowercase, and expressions read it as `headers["query-order"]`. No other parameter is stored,
+	// even with a rejected event. Only the scheme `twilio` verifies the query.
+	KeepQuery []string `yaml:"keep-query"`
 }
 
 // receiver verifies the requests of one source and stores them.
@@ -107,7 +115,7 @@ func (r *receiver) ServeWebhook(w http.ResponseWriter, req *http.Request, s *rel
 func (r *receiver) Verifies() bool { return r.scheme.header != "" }
 
 // admit reads and verifies a request. The response is empty unless it is a rejection. Only
-// verified requests count toward the rate limit, so forged ones cannot exhaust it (IN2).
+// verified requests count toward the rate limit, so forged ones cannot exhaust it.
 func (r *receiver) admit(req *http.Request, limit int64) ([]byte, response) {
 	unauthenticated := func(err error) response {
 		resp := rejected(http.StatusUnauthorized, relay.CodeUnauthenticated, "the "+r.scheme.header+" header is missing, wrong or expired", 0)
@@ -160,7 +168,7 @@ type meteredBody interface {
 }
 
 // tooLarge refuses an oversized request. It still checks the signature, because only that
-// tells a lost event from a stranger's request (IN11).
+// tells a lost event from a stranger's request.
 func (r *receiver) tooLarge(req *http.Request, body io.Reader, limit int64) response {
 	message := fmt.Sprintf("the body is larger than %d bytes (--max-payload-bytes)", limit)
 	resp := rejected(http.StatusRequestEntityTooLarge, relay.CodeTooLarge, message, 0)
@@ -228,7 +236,7 @@ func (r *receiver) event(req *http.Request, body []byte) *relay.Event {
 	e := &relay.Event{Body: body, ContentType: h.Get("Content-Type"), Headers: make(map[string]string, len(h))}
 	for name, values := range h {
 		switch name = strings.ToLower(name); name {
-		case "webhook-signature", "svix-signature", "stripe-signature", "x-hub-signature", "x-hub-signature-256", "x-api-key": // omit credentials (IN6)
+		case "webhook-signature", "svix-signature", "stripe-signature", "x-hub-signature", "x-hub-signature-256", "x-api-key": // omit credentials
 		default:
 			e.Headers[name] = strings.Join(values, ", ")
 		}

@@ -103,7 +103,6 @@ func mac(algorithm func() hash.Hash, key, text string) []byte {
 	return h.Sum(nil)
 }
 
-// Rules: IN2
 func TestReceiver_Schemes(t *testing.T) {
 	b64 := base64.StdEncoding.EncodeToString
 	// A scheme without a delivery id uses the Idempotency-Key header.
@@ -161,7 +160,7 @@ func TestReceiver_Schemes(t *testing.T) {
 			in.expect(t, 202, name, b, s.sign(oldSecret, "b", b, now+180)...)
 			in.expect(t, 200, name, a, append(s.sign(oldSecret, "a", a, now), "Idempotency-Key: other")...)
 
-			// An oversized event is told from a stranger's request (IN11).
+			// An oversized event is told from a stranger's request.
 			large := strings.Repeat("x", 50*maxPayload)
 			forged := http.StatusUnauthorized
 			if s.signsBody {
@@ -202,7 +201,6 @@ sources:
 	in.expect(t, 503, "s", "not JSON", key)
 }
 
-// Rules: IN9
 func TestReceiver_OnlyVerifiedRequestsAreKept(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: api-key, header: X-Pass, secrets: [{env: NEW}]}}, topic: body.type}}")
 	in.expect(t, 401, "s", "forged", "X-Pass: wrong")
@@ -218,7 +216,6 @@ func TestReceiver_OnlyVerifiedRequestsAreKept(t *testing.T) {
 	require.NotContains(t, envelope, "x-pass")
 }
 
-// Rules: IN2
 func TestReceiver_ForgedRequestsDoNotUseTheRate(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: github, secrets: [{env: NEW}]}, rate: 0.001}}}")
 	signature := fmt.Sprintf("X-Hub-Signature-256: sha256=%x", mac(sha256.New, newSecret, "body"))
@@ -233,7 +230,6 @@ func TestReceiver_ForgedRequestsDoNotUseTheRate(t *testing.T) {
 	in.expect(t, 401, "s", "forged", signature, "X-GitHub-Delivery: 2")
 }
 
-// Rules: IN11
 func TestReceiver_OneRefusalIsAProblemIfTheSenderNeverResends(t *testing.T) {
 	in := startInbox(t, `sources:
   once: {http: {verify: {scheme: github, secrets: [{env: NEW}]}, rate: 0.001}}
@@ -254,7 +250,6 @@ func TestReceiver_OneRefusalIsAProblemIfTheSenderNeverResends(t *testing.T) {
 	}
 }
 
-// Rules: IN5
 func TestReceiver_DefaultKeys(t *testing.T) {
 	in := startInbox(t, "sources: {s: {http: {verify: {scheme: none}}}}")
 	in.expect(t, 202, "s", "", "Idempotency-Key: a", "X-Message-Id: b")
@@ -267,8 +262,6 @@ func TestReceiver_DefaultKeys(t *testing.T) {
 }
 
 // The documentation recommends a key from the body, because GitHub does not sign its delivery id.
-//
-// Rules: IN5
 func TestReceiver_ReplayWithAnotherDeliveryID(t *testing.T) {
 	in := startInbox(t, `
 sources:
@@ -282,7 +275,6 @@ sources:
 	}
 }
 
-// Rules: IN6
 func TestReceiver_OnlyKeptHeadersReachACloudEventsDestination(t *testing.T) {
 	headers := make(chan http.Header, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) { headers <- r.Header })

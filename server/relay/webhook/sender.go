@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	// maxResponseBytes limits the headers and, separately, the body of a response (OB5).
+	// maxResponseBytes limits the headers and, separately, the body of a response.
 	maxResponseBytes = 64 << 10
 	// maxExcerpt is the maximum number of characters that an error quotes from a response.
 	maxExcerpt = 512
@@ -37,15 +37,30 @@ const (
 )
 
 type senderSpec struct {
-	URL           relay.TextOrSecret `yaml:"url"`
-	Method        string             `yaml:"method"`
-	Sign          []relay.Secret     `yaml:"sign"`
-	Auth          *authSpec          `yaml:"auth"`
-	DeadOn        []int              `yaml:"dead-on"`
-	TLS           *relay.TLS         `yaml:"tls"`
-	AllowNetworks []string           `yaml:"allow-networks"`
-	Proxy         string             `yaml:"proxy"`
-	QuoteResponse bool               `yaml:"quote-response"`
+	// Required. `{{ }}` expressions may appear in the path and query. The URL must not contain a user
+	// name or password. If the URL itself is a credential, as with Slack, write it as a secret; it then
+	// cannot have expressions.
+	URL relay.TextOrSecret `yaml:"url"`
+	// `POST`, `PUT`, `PATCH` or `DELETE`.
+	Method string `yaml:"method" default:"POST"`
+	// A list of [secrets](relay.md#secrets) for [Standard Webhooks](https://www.standardwebhooks.com/)
+	// signatures. Each secret is base64 text, with an optional `whsec_` prefix. A request has one
+	// signature per secret, so list both the old and the new secret during a rotation.
+	Sign []relay.Secret `yaml:"sign"`
+	// Exactly one of the following ways to authenticate.
+	Auth *authSpec `yaml:"auth"`
+	// Status codes that dead-letter a message at once.
+	DeadOn []int `yaml:"dead-on"`
+	// [TLS settings](relay.md#tls), which also apply to the OAuth2 token endpoint and to an HTTPS
+	// proxy.
+	TLS *relay.TLS `yaml:"tls"`
+	// Non-public networks that the destination may connect to, such as `[10.0.0.0/8]`.
+	AllowNetworks []string `yaml:"allow-networks"`
+	// An `http`, `https` or `socks5` URL. `HTTP_PROXY` and similar variables are ignored.
+	Proxy string `yaml:"proxy"`
+	// If `true`, errors quote the first 512 characters of the response body. Set it only if the
+	// receiver never repeats the payload, because observers can read errors.
+	QuoteResponse bool `yaml:"quote-response"`
 }
 
 // sender sends each message to a URL.
@@ -69,7 +84,7 @@ type sender struct {
 }
 
 func newSender(section *relay.Section) (relay.Sender, error) {
-	spec := senderSpec{Method: http.MethodPost}
+	var spec senderSpec
 	err := section.Decode(&spec)
 	if err != nil {
 		return nil, err
@@ -78,7 +93,7 @@ func newSender(section *relay.Section) (relay.Sender, error) {
 	if s.target, err = parseTarget(section, spec.URL); err != nil {
 		return nil, err
 	}
-	// net/http would resend a GET by itself (OB4).
+	// net/http would resend a GET by itself.
 	if !slices.Contains([]string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}, s.method) {
 		return nil, section.Errorf("method", "is %q; use POST, PUT, PATCH or DELETE", s.method)
 	}
@@ -110,7 +125,7 @@ func (s *sender) configureTransport(section *relay.Section, spec *senderSpec) (e
 		}
 	}
 	// Use only HTTP/1.1. Over HTTP/2, net/http resends a request after some stream resets, although
-	// the peer may already be processing that request (OB4).
+	// the peer may already be processing that request.
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	s.transport = &http.Transport{
@@ -174,7 +189,7 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	}
 	var token *oauth2.Token
 	var used []string
-	for range 2 { // after a 401, refresh the token and resend once (OB5)
+	for range 2 { // after a 401, refresh the token and resend once
 		if token, err = s.tokens.get(ctx, token); err != nil {
 			// After a 401, the old token may still serve the other addresses.
 			return &relay.SendError{Err: errors.New(s.redact(err.Error(), u, used)), Unreachable: len(used) == 0}
@@ -188,7 +203,7 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	return err
 }
 
-// post sends one request and classifies the result (OB5). The tokens argument lists the OAuth2
+// post sends one request and classifies the result. The tokens argument lists the OAuth2
 // access tokens to redact from the error.
 func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, credential string, tokens ...string) error {
 	var connecting, responded atomic.Bool
@@ -213,7 +228,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 			err = cmp.Or(ctx.Err(), errors.New("the response is incomplete or is not valid HTTP"))
 		}
 		err = fmt.Errorf("%s to %s: %.*s", s.method, s.redact(u.Host, u, nil), maxExcerpt, s.redact(err.Error(), u, tokens))
-		if connecting.Load() { // all messages have the same host (OB8)
+		if connecting.Load() { // all messages have the same host
 			return &relay.SendError{Err: err, Unreachable: true}
 		}
 		return err
@@ -256,7 +271,7 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 	// frameworks treat "_" in a header name as "-", so the comparison does the same.
 	authHeader := strings.ReplaceAll(s.authHeader, "_", "-")
 	for name, value := range d.Headers {
-		if len(name) != len(authHeader) || !strings.EqualFold(strings.ReplaceAll(name, "_", "-"), authHeader) { // only the credential may set authHeader (OB3)
+		if len(name) != len(authHeader) || !strings.EqualFold(strings.ReplaceAll(name, "_", "-"), authHeader) { // only the credential may set authHeader
 			h.Add(name, value)
 		}
 	}
@@ -272,7 +287,7 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 	}
 	// If a connection breaks, net/http automatically resends a POST that has one of the headers
 	// below. The resent request could succeed while the peer is still handling the original, and the
-	// next message with the same ordering key would then overlap with the original (OB4). To prevent
+	// next message with the same ordering key would then overlap with the original. To prevent
 	// that, store these header names in lowercase, which hides them from net/http's check. net/http
 	// then resends a request only if none of it was written.
 	for _, name := range [...]string{"Idempotency-Key", "X-Idempotency-Key"} {
@@ -292,13 +307,13 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 			return nil, fmt.Errorf("sign the request: %w", err)
 		}
 	}
-	h.Set("Webhook-Id", d.ID) // these three headers follow Standard Webhooks (OB7)
+	h.Set("Webhook-Id", d.ID) // these three headers follow Standard Webhooks
 	h.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
 	h.Set("Webhook-Signature", strings.Join(signatures, " "))
 	return h, nil
 }
 
-// redact removes the credentials and the query of a request from text that the peer wrote (RL6).
+// redact removes the credentials and the query of a request from text that the peer wrote.
 func (s *sender) redact(text string, u *url.URL, tokens []string) string {
 	secrets := slices.Concat(s.secrets, s.target.secrets, tokens)
 	query := []string{u.RawQuery}

@@ -91,7 +91,6 @@ func serveTokens(t *testing.T, issued *atomic.Int32) string {
 	})
 }
 
-// Rules: RL1
 func TestSender_InvalidOptionsNameTheirPath(t *testing.T) {
 	check := func(section, options, want string) {
 		_, err := parse(section+": {x: {http: {"+options+"}}}", Protocol())
@@ -140,7 +139,6 @@ func TestSender_InvalidOptionsNameTheirPath(t *testing.T) {
 	}
 }
 
-// Rules: OB5
 func TestSender_Statuses(t *testing.T) {
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	for _, c := range []struct {
@@ -191,7 +189,6 @@ func TestSender_Statuses(t *testing.T) {
 	}
 }
 
-// Rules: OB6
 func TestSender_OnlyAFailureToConnectIsUnreachable(t *testing.T) {
 	unreachable := func(url string) bool {
 		err := senderFor(t, url, loopback).Send(t.Context(), delivery())
@@ -206,7 +203,7 @@ func TestSender_OnlyAFailureToConnectIsUnreachable(t *testing.T) {
 	require.False(t, unreachable(serve(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })))
 }
 
-// Rules: A12, OB5
+// Rules: A12
 func TestSender_ErrorsDoNotQuoteThePeer(t *testing.T) {
 	for response, want := range map[string]string{
 		"HTTP/1.1 422 canary\r\nContent-Length: 6\r\n\r\ncanary": "^HTTP 422 Unprocessable Entity$",
@@ -230,7 +227,6 @@ func TestSender_ErrorsDoNotQuoteThePeer(t *testing.T) {
 	}
 }
 
-// Rules: OB5
 func TestSender_ResponsesAreBounded(t *testing.T) {
 	endless := senderFor(t, serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
@@ -249,7 +245,6 @@ func TestSender_ResponsesAreBounded(t *testing.T) {
 	require.ErrorContains(t, silent.Send(ctx, delivery()), "context canceled")
 }
 
-// Rules: OB5
 func TestSender_OAuth2RefreshesOnce(t *testing.T) {
 	var issued, requests atomic.Int32
 	var accepted atomic.Value
@@ -272,7 +267,6 @@ func TestSender_OAuth2RefreshesOnce(t *testing.T) {
 	require.EqualValues(t, 2, requests.Load())
 }
 
-// Rules: OB4
 func TestSender_BrokenConnectionDoesNotResend(t *testing.T) {
 	for _, name := range []string{"X-Idempotency-Key", "idempotency-key"} {
 		for _, body := range []string{"", "body"} {
@@ -319,7 +313,6 @@ func TestSender_ConnectionsAreReused(t *testing.T) {
 	}
 }
 
-// Rules: OB7
 func TestSender_SignaturesDuringRotation(t *testing.T) {
 	headers := make(chan http.Header, 1)
 	s := senderFor(t, serve(t, func(_ http.ResponseWriter, r *http.Request) { headers <- r.Header }), loopback+", sign: [{env: NEW}, {env: OLD}]")
@@ -337,7 +330,6 @@ func TestSender_SignaturesDuringRotation(t *testing.T) {
 	require.Equal(t, "2000000000", (<-headers).Get("Webhook-Timestamp"), "each attempt has its own timestamp")
 }
 
-// Rules: OB3
 func TestSender_AttributesDoNotOverrideCredentials(t *testing.T) {
 	headers := make(chan http.Header, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) { headers <- r.Header })
@@ -349,7 +341,6 @@ func TestSender_AttributesDoNotOverrideCredentials(t *testing.T) {
 	}, <-headers)
 }
 
-// Rules: RL6
 func TestSender_ErrorsHaveNoSecrets(t *testing.T) {
 	const query = "/?code=query%2Fsecret"
 	echo := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -382,7 +373,6 @@ func TestSender_ErrorsHaveNoSecrets(t *testing.T) {
 	require.ErrorContains(t, senderFor(t, cut, loopback+quoted+", auth: {bearer: {env: NEW}}").Send(t.Context(), delivery()), padding+"(sec")
 }
 
-// Rules: RL6
 func TestSender_URLFromASecretIsUsedButNeverShown(t *testing.T) {
 	var s relay.Sender
 	p := Protocol()
@@ -419,7 +409,6 @@ func TestSender_MethodIsConfigurable(t *testing.T) {
 	}
 }
 
-// Rules: OB8
 func TestSender_Templates(t *testing.T) {
 	uris := make(chan string, 1)
 	url := serve(t, func(_ http.ResponseWriter, r *http.Request) { uris <- r.RequestURI })
@@ -444,7 +433,6 @@ func TestSender_Templates(t *testing.T) {
 	require.Equal(t, relay.CodeExpressionFailed, sendError(t, send("k", nil)).DeadCode)
 }
 
-// Rules: OB8
 func TestSender_AddressCheck(t *testing.T) {
 	g := newGuard([]netip.Prefix{netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("fd00:1::/32")})
 	check := func(ip string) error { return g.control("tcp", net.JoinHostPort(ip, "8443"), nil) }
@@ -483,7 +471,6 @@ func resolverFor(t *testing.T, ip *atomic.Value) *net.Resolver {
 	}}
 }
 
-// Rules: OB8
 func TestSender_DNSRebinding(t *testing.T) {
 	address := strings.Replace(serve(t, nil), "http://127.0.0.1", "hooks.example.", 1)
 	var ip atomic.Value
@@ -498,7 +485,6 @@ func TestSender_DNSRebinding(t *testing.T) {
 	require.ErrorContains(t, err, "169.254.169.254 is not a public address")
 }
 
-// Rules: OB8
 func TestSender_EveryDialIsChecked(t *testing.T) {
 	url := serve(t, func(http.ResponseWriter, *http.Request) { t.Error("a request reached a private address") })
 	const want = "add 127.0.0.1/32 to the destination's http.allow-networks"
@@ -511,7 +497,6 @@ func TestSender_EveryDialIsChecked(t *testing.T) {
 	require.ErrorContains(t, senderFor(t, url, loopback+oauth2Option(redirect)).Send(t.Context(), delivery()), "HTTP 307")
 }
 
-// Rules: OB8
 func TestSender_ProxyTakesOverTheCheck(t *testing.T) {
 	proxy := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, r.RequestURI+" "+r.Header.Get("Proxy-Authorization"), http.StatusForbidden)

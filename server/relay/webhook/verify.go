@@ -24,24 +24,39 @@ import (
 	"github.com/queuebox/queuebox/server/relay"
 )
 
-// timestampTolerance is the largest accepted difference between a signed timestamp and the clock
-// (IN2). The libraries of Stripe, Svix and Slack use the same value.
+// timestampTolerance is the largest accepted difference between a signed timestamp and the clock.
+// The libraries of Stripe, Svix and Slack use the same value.
 const timestampTolerance = 5 * time.Minute
 
 type verifySpec struct {
-	Scheme          string         `yaml:"scheme"`
-	Secrets         []relay.Secret `yaml:"secrets"`
-	Header          string         `yaml:"header"`
-	Algorithm       string         `yaml:"algorithm"`
-	Encoding        string         `yaml:"encoding"`
-	Prefix          string         `yaml:"prefix"`
-	Signed          string         `yaml:"signed"`
-	TimestampHeader string         `yaml:"timestamp-header"`
-	TimestampPrefix string         `yaml:"timestamp-prefix"`
-	URL             string         `yaml:"url"`
+	// Required. One of the [schemes](#schemes).
+	Scheme string `yaml:"scheme"`
+	// A list of [secrets](relay.md#secrets), any of which is accepted. Required unless the scheme is
+	// `none`.
+	Secrets []relay.Secret `yaml:"secrets"`
+	// The header to verify. Required for `hmac`; optional for `api-key`.
+	Header string `yaml:"header"`
+	// For `hmac`: `sha256`, `sha512` or `sha1`.
+	// Default: `sha256`.
+	Algorithm string `yaml:"algorithm"`
+	// For `hmac`: `hex` or `base64`.
+	// Default: `hex`.
+	Encoding string `yaml:"encoding"`
+	// For `hmac`: text that precedes a signature in the header.
+	Prefix string `yaml:"prefix"`
+	// For `hmac`: the signed text, which is the body alone or has `{timestamp}` and ends in `{body}`.
+	// Default: `"{body}"`.
+	Signed string `yaml:"signed"`
+	// For `hmac`: the header that holds the timestamp in Unix seconds.
+	// Default: `verify.header`.
+	TimestampHeader string `yaml:"timestamp-header"`
+	// For `hmac`: text that precedes the timestamp in its header.
+	TimestampPrefix string `yaml:"timestamp-prefix"`
+	// For [`twilio`](#twilio): the URL that Twilio calls, if a proxy changes it.
+	URL string `yaml:"url"`
 }
 
-// scheme authenticates requests (IN2). The scheme of a preset also sets the optional functions.
+// scheme authenticates requests. The scheme of a preset also sets the optional functions.
 type scheme struct {
 	// header carries the signature or credential.
 	header string
@@ -56,7 +71,7 @@ type scheme struct {
 	verifyStream func(r *http.Request, body io.Reader) error
 	// sendsOnce is set if the provider does not repeat a refused request.
 	sendsOnce bool
-	// identify returns the id by which the relay detects duplicates (IN5), and the event's type.
+	// identify returns the id by which the relay detects duplicates, and the event's type.
 	identify func(content) (id, topic string)
 	// handshake answers a request that tests the endpoint, and reports whether it was one.
 	handshake func(w http.ResponseWriter, body []byte, verified bool) bool

@@ -55,8 +55,6 @@ func TestSharedClaims(t *testing.T) {
 }
 
 // Shared statements bypass the broker's gate, so slow ones must not be able to fill the pool.
-//
-// Rules: A15
 func TestClaimShared_SlowSharedClaimsUseFewConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (

@@ -9,5 +9,5 @@
 //   - [Unchanged] decides whether a bulk operation may change a message that was listed earlier.
 //   - [RunTx] retries failed transactions.
 //
-// Rule ids such as S13 refer to docs/reference/contract.md and docs/reference/behavior.md.
+// Rule ids such as S13 refer to docs/reference/contract.md.
 package core

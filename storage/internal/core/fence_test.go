@@ -66,7 +66,7 @@ func (d *fakeDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 	}
 	if mode.WaitForRow && err == nil {
 		if Keyed(items[0].Ref) {
-			panic("D12: waiting for a row while holding its key")
+			panic("waiting for a row while holding its key")
 		}
 		err = d.WaitRow(ctx, items[0].Ref)
 	}

@@ -14,8 +14,6 @@ import (
 func localNow(context.Context) (time.Time, error) { return time.Now(), nil }
 
 // A queue whose batch times out and a queue with an endless backlog must not starve a third one.
-//
-// Rules: D19
 func TestRetention_VisitsQueuesInTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hung, endless, small = 1, 2, 3
@@ -78,7 +76,6 @@ func TestRetention_DoesNotRescanDeletedRows(t *testing.T) {
 	})
 }
 
-// Rules: D19
 func TestRetention_BlockedStepDoesNotStopOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		left := 1000

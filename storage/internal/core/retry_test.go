@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Rules: D2, D8
+// Rules: D8
 func TestRetry_RunTxAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for failure, want := range map[Failure]int{Final: 1, Interrupted: 2, Conflict: 5} {

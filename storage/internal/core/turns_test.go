@@ -42,8 +42,6 @@ func TestTurns_LargePayloadThatCannotMoveEndsNoTurn(t *testing.T) {
 
 // Queue 1 has almost a page of marks that cannot be applied, and queue 2 a page that fails. Queue 3
 // must still get whole pages.
-//
-// Rules: D19
 func TestTurns_StuckMarksTakeNoOtherQueuesTurn(t *testing.T) {
 	const page = 4
 	waiting := slices.Concat(slices.Repeat([]int64{1}, page-1), slices.Repeat([]int64{2}, page), slices.Repeat([]int64{3}, 2*page))

@@ -13,7 +13,6 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/doctor"
 )
 
-// Rules: D21
 func TestIngestion_UnreadBacklogThatIsSlowToCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		check := func(ctx context.Context) ([]storage.Finding, error) {

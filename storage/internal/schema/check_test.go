@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/schema"
 )
 
-// D7: an idle replica reads the catalog's names only once a minute, or if their number changes.
+// An idle replica reads the catalog's names only once a minute, or if their number changes.
 func TestCheck_MonitorReadsNamesRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, err := schema.Load(fstest.MapFS{"migrations/00001_schema.sql": {Data: []byte("CREATE TABLE a ();")}}, schema.Dialect{})

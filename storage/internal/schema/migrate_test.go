@@ -11,8 +11,6 @@ import (
 
 // An upgrade must also repair the schema, for example after an old backup was restored. Only the
 // plan that follows the upgrade can do that.
-//
-// Rules: D7
 func TestMigrate_PlansAgainAfterUpgrade(t *testing.T) {
 	plans := []schema.Plan{{From: 1, To: 2}, {From: 2, To: 2}}
 	from, to, err := schema.Migrate(t.Context(), slog.New(slog.DiscardHandler), nil, func() (p schema.Plan, _ error) {

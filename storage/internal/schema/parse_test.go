@@ -66,7 +66,6 @@ DROP TABLE q.kept;`)},
 	require.Equal(t, "INSERT INTO q.queuebox_version (version_id, checksum) VALUES (2, '"+second+"');", p.Statements[5])
 }
 
-// Rules: D7
 func TestParse_Checksum(t *testing.T) {
 	const text = "CREATE TABLE queuebox.t (\n    a text DEFAULT '-- a\n b'\n);\n"
 	// recorded returns the last statement of the plan, which records the checksum.

@@ -106,7 +106,7 @@ func TestClaimShared_GroupServesEachQueueInOneTransaction(t *testing.T) {
 
 	res, err := f.ClaimTogether(t.Context(), delayed, paused)
 	require.NoError(t, err)
-	require.Zero(t, transactions, "C11")
+	require.Zero(t, transactions)
 	require.True(t, res[0].End)
 	require.Equal(t, 2999, res[0].NextReady.Year())
 	require.False(t, res[1].End)
@@ -131,8 +131,6 @@ func TestClaimShared_GroupServesEachQueueInOneTransaction(t *testing.T) {
 }
 
 // A group changes nothing in a queue that needs more than its pending messages, and serves the rest.
-//
-// Rules: A15
 func TestClaimShared_GroupLeavesUnusualQueuesAlone(t *testing.T) {
 	f := newFixture(t)
 	change := func(text string) storage.ClaimParams { return f.exec(f.queue(0, 0), text) }
@@ -193,8 +191,6 @@ func TestClaimShared_GroupYieldsToConcurrentUseOfClaimID(t *testing.T) {
 }
 
 // Concurrent claims share transactions, and a queue whose claim fails does not fail the others.
-//
-// Rules: A15
 func TestClaimShared_ConcurrentClaimsShareTransactions(t *testing.T) {
 	f := newFixture(t)
 	const rounds = 50

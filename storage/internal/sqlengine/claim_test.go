@@ -14,8 +14,6 @@ import (
 
 // The segments cover the whole ready set, except for the rows that precede each priority's scan
 // cursor.
-//
-// Rules: C12
 func TestClaim_SegmentsFollowScanCursors(t *testing.T) {
 	const first, last = math.MinInt32 - 1, math.MaxInt32 + 1
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)

@@ -101,8 +101,6 @@ func TestTableCursor_CursorWithRandomCommitOrder(t *testing.T) {
 }
 
 // After a restore, new rows get ids that the cursor has already passed.
-//
-// Rules: I6
 func TestTableCursor_CursorFollowsIDsBack(t *testing.T) {
 	at := time.Now()
 	b := newTableCursor()

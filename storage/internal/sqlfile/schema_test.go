@@ -14,8 +14,6 @@ import (
 )
 
 // No SQL file may refer to the default schema in a form that Rewrite does not recognize.
-//
-// Rules: D13
 func TestSchema_EveryFileIsRewritten(t *testing.T) {
 	// The word "queuebox" may remain in comments, setting names and error prefixes.
 	allowed := regexp.MustCompile(`--.*|(set_config|current_setting)\('queuebox\.|'queuebox: `)

@@ -49,11 +49,11 @@ func TestForms_ClaimForms(t *testing.T) {
 		}
 		run("CF4_CF5_equal_keys_do_not_overlap", equalKeys)
 		run("CF4_busy_key_backs_off", busyKey)
-		run("K15_advisory_lock_handler_receives_only_its_tasks", advisoryTasks)
+		run("advisory_lock_handler_receives_only_its_tasks", advisoryTasks)
 		if w.name == "sqltx/sqlite" {
 			return
 		}
-		run("K15_row_lock_handler_receives_only_its_tasks", rowLockTasks)
+		run("row_lock_handler_receives_only_its_tasks", rowLockTasks)
 		run("CF1_writes_commit_with_the_outcome", rowLockOutcomes)
 		run("CF3_repeated_transaction_failure_counts_an_attempt", rowLockAborts)
 		run("CF1_handler_that_ends_the_transaction_repeats_no_writes", rowLockEndings)

@@ -44,7 +44,7 @@ func everySettlement(t *testing.T, w *fixture) {
 		require.Equal(t, n+1, w.count(t, "invoice"))
 		require.ErrorIs(t, context.Cause(h.Context()), queuebox.ErrAlreadySettled)
 		_, err = h.Complete(t.Context())
-		require.ErrorIs(t, err, queuebox.ErrAlreadySettled, "K5")
+		require.ErrorIs(t, err, queuebox.ErrAlreadySettled)
 		_, err = w.settle(t.Context(), h, a.action, insert(100))
 		require.ErrorIs(t, err, queuebox.ErrAlreadySettled)
 		switch a.kind {

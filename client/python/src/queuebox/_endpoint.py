@@ -51,7 +51,7 @@ class Endpoint:
         self._pem = _read(ca[0], ca_file), _read(*key), _read(*cert)
 
     def open(self, user_agent: str) -> grpc.Channel:
-        # See "Configure the channel" in docs/guides/write-a-client.md.
+        # See "Configure the channel" in docs/internals/write-a-client.md.
         options = [
             ("grpc.primary_user_agent", user_agent),
             ("grpc.max_receive_message_length", 36 << 20),

@@ -1,4 +1,4 @@
-"""Batched settlements (K4, K5). A batch collects items while the previous one is in flight."""
+"""Batched settlements (K4). A batch collects items while the previous one is in flight."""
 
 import asyncio
 from collections import deque

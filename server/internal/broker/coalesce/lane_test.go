@@ -587,7 +587,6 @@ func asPrincipal(ctx context.Context, name string) context.Context {
 	return gate.With(ctx, gate.User{Principal: &auth.Principal{Name: name}, Class: gate.General})
 }
 
-// Rules: A15
 func TestLane_PrincipalWithManyConnectionsGetsHalfOfALane(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)
@@ -604,7 +603,6 @@ func TestLane_PrincipalWithManyConnectionsGetsHalfOfALane(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestLane_ConnectionCannotFillItsPrincipalsShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, ctx := newTestLane(t), asPrincipal(t.Context(), "relay")
@@ -620,7 +618,6 @@ func TestLane_ConnectionCannotFillItsPrincipalsShare(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestLane_LargeCallsDoNotKeepTheirTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTestLane(t)

@@ -45,7 +45,7 @@ func (c *cursors) hides(ready time.Time) bool {
 }
 
 // A due message keeps its ready time when a scan on any replica moves it to the ready set. The
-// cursors therefore follow the first due message: they neither pass it nor stay behind (C9, C12).
+// cursors therefore follow the first due message: they neither pass it nor stay behind (C9).
 //
 // Rules: C9
 func TestCursors_StopAtFirstDueMessage(t *testing.T) {

@@ -109,7 +109,7 @@ func TestDispatch_EmptyWaitEndsInTime(t *testing.T) {
 	}
 }
 
-// Rules: W3, W8
+// Rules: W8
 func TestDispatch_DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
 	t.Run("reported by an empty scan", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
@@ -150,7 +150,6 @@ func TestDispatch_DelayedMessageWakesItsWaiterWhenReady(t *testing.T) {
 	})
 }
 
-// Rules: W3
 func TestDispatch_LeaseExpiryWakesWaiter(t *testing.T) {
 	lease := func(d time.Duration) func(storage.Queue) (time.Duration, error) {
 		return func(storage.Queue) (time.Duration, error) { return d, nil }
@@ -247,7 +246,6 @@ func TestDispatch_TimerDoesNotSpin(t *testing.T) {
 	})
 }
 
-// Rules: W4
 func TestDispatch_WaitersAreServedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -267,7 +265,6 @@ func TestDispatch_WaitersAreServedInOrder(t *testing.T) {
 	})
 }
 
-// Rules: W4
 func TestDispatch_ThousandWaitersCostOnePoller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -296,8 +293,6 @@ func TestDispatch_ThousandWaitersCostOnePoller(t *testing.T) {
 }
 
 // Each idle queue with waiters costs about one scan per second.
-//
-// Rules: W4
 func TestDispatch_ManyQueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -333,8 +328,6 @@ func TestDispatch_ManyQueues(t *testing.T) {
 
 // A worker empties the queue and immediately claims again. The second call
 // must not scan needlessly, but must still find a message that became ready between the calls.
-//
-// Rules: W4
 func TestDispatch_ReturningCallerCausesNoExtraScan(t *testing.T) {
 	wide := func() Request {
 		r := request(20 * time.Second)
@@ -401,8 +394,6 @@ func TestDispatch_ReturningCallerCausesNoExtraScan(t *testing.T) {
 }
 
 // A scan that claims all ready messages also reports when the next delayed one is due.
-//
-// Rules: W3
 func TestDispatch_ScanReportsNextReadyTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -522,7 +513,7 @@ func TestDispatch_WaitersJoinAScanWhileItIsPaced(t *testing.T) {
 }
 
 // With NoBatching, each waiter gets its own scan in arrival order. Once a scan finds the queue
-// empty, however, the remaining waiters need no scan (W4).
+// empty, however, the remaining waiters need no scan.
 func TestNoBatching(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, noBatching := range []bool{false, true} {
@@ -554,7 +545,6 @@ func TestNoBatching(t *testing.T) {
 	})
 }
 
-// Rules: D11
 func TestDispatch_ClaimReportsTheStartOfTheLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()

@@ -31,7 +31,6 @@ func TestNotify_NewReplicaIsNotifiedImmediately(t *testing.T) {
 	})
 }
 
-// Rules: W4
 func TestNotify_OwnNotificationsCauseNoScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -50,7 +49,7 @@ func TestNotify_OwnNotificationsCauseNoScan(t *testing.T) {
 	})
 }
 
-// Rules: W5, W7
+// Rules: W7
 func TestNotify_ConnectionIsTrustedOnlyAfterAnEcho(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()

@@ -86,9 +86,7 @@ func TestProbe_BusyQueuesTakeTurnsToProbe(t *testing.T) {
 }
 
 // Long rescans serve a queue with pauses between its messages, and slow probes must leave the
-// database time for claims (C12).
-//
-// Rules: C12
+// database time for claims.
 func TestProbe_OnlyBusyQueuesWithFastProbesAreProbedOften(t *testing.T) {
 	for name, load := range map[string]func(t *testing.T, h *cluster){
 		"occasional messages": func(t *testing.T, h *cluster) {

@@ -77,8 +77,6 @@ func TestRace_UnclaimDoesNotDeadlockWithRegister(t *testing.T) {
 
 // A scan is skipped because its only caller's deadline is too close. Another waiter must still be
 // woken when the next delayed message becomes ready.
-//
-// Rules: W3
 func TestRace_DroppedScanKeepsTimers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
@@ -109,8 +107,6 @@ func TestRace_DroppedScanKeepsTimers(t *testing.T) {
 
 // After a scan finds the queue empty, a lease expires or another scan fails. The next Claim call
 // must not assume that the queue is still empty, even though it arrives within emptyTTL.
-//
-// Rules: W3
 func TestRace_EventBetweenCallsIsNotMissed(t *testing.T) {
 	short := func(wait time.Duration) Request {
 		r := request(wait)

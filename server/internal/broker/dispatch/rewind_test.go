@@ -330,7 +330,7 @@ func TestRewind_WithoutNotificationsThePollFindsALateCommit(t *testing.T) {
 // long-running transaction prevents the cleanup of old row versions, so even a busy queue must run
 // only two per second.
 //
-// Rules: C12, W7
+// Rules: W7
 func TestRewind_ShortRescansAreRare(t *testing.T) {
 	for _, notifies := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -478,7 +478,7 @@ func TestRewind_LimitedScanPreservesOrder(t *testing.T) {
 // Scan cursors are kept between Claim calls that have a zero wait, and those calls trigger no extra
 // ready probes.
 //
-// Rules: W7, C12
+// Rules: W7
 func TestRewind_CursorsSurviveNonWaitingClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
@@ -625,7 +625,7 @@ func TestRewind_IdleQueueFindsUnlockedRows(t *testing.T) {
 // A row-lock worker can hold a due message for hours. Scans must not reread all later messages for
 // that long, and must still find the message when it is released.
 //
-// Rules: C12, W7
+// Rules: W7
 func TestRewind_CursorsPassLockedDueMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
@@ -656,7 +656,7 @@ func TestRewind_CursorsPassLockedDueMessages(t *testing.T) {
 
 // An idle queue rescans only recent rows, and does so less often if scans are slow.
 //
-// Rules: C12, W7
+// Rules: W7
 func TestRewind_LongRescansAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)

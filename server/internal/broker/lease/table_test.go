@@ -13,7 +13,6 @@ import (
 
 func ref(position int) storage.Ref { return storage.Ref{QueueID: 1, Position: int64(position)} }
 
-// Rules: W3
 func TestTable_LeasesExpireLikeAModel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const messages = 400

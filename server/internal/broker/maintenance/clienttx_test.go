@@ -92,7 +92,6 @@ func TestClientTx_IngestPollsEverySecond(t *testing.T) {
 	})
 }
 
-// Rules: D19
 func TestClientTx_FailingQueueDoesNotSlowIngestion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &ingestStore{left: 100, stuck: &storage.StepError{Step: "ingest", Err: storage.ErrLocked}}

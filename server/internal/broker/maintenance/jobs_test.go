@@ -156,7 +156,6 @@ func (s *expiringStore) Retain(_ context.Context, p storage.RetainParams) (stora
 	return storage.RetainResult{Deleted: n, More: n == p.Limit}, nil
 }
 
-// Rules: D16
 func TestJobs_RetentionKeepsUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &expiringStore{began: time.Now()}

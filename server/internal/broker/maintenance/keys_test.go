@@ -78,7 +78,6 @@ func TestKeys_UrgentKeyWorkIsNotPaced(t *testing.T) {
 	})
 }
 
-// Rules: D18
 func TestKeys_AreScannedRarelyUnlessInUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := &keysStore{}
@@ -162,7 +161,6 @@ func TestKeys_JobRunsWhenWorkFallsDue(t *testing.T) {
 	})
 }
 
-// Rules: D18
 func TestKeys_LockedKeyIsRetriedWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := time.Now()

@@ -112,11 +112,16 @@ func New(cfg Config) *Runner {
 		clockSetBack: make(chan struct{}, 1),
 		keysAlarm:    newAlarm(keysGap, cfg.Now),
 		sweepAlarm:   newAlarm(sweepGap, cfg.Now),
-		failures:     counter("queuebox_maintenance_failures_total", "Failed maintenance calls, by job.", "job_name"),
-		deleted:      counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
-		stepFailures: counter("queuebox_maintenance_step_failures_total", "Failed maintenance steps, by step and queue.", "step", "queue"),
+		failures: counter("queuebox_maintenance_failures_total",
+			"Failed runs of background jobs, such as `sweep`, `retention` or `ingest`. Jobs are retried, and the log "+
+				"has the cause.", "job_name"),
+		deleted: counter("queuebox_retention_deleted_total",
+			"Finished messages and settlement records deleted after their retention period.").WithLabelValues(),
+		stepFailures: counter("queuebox_maintenance_step_failures_total",
+			"Failed steps of background jobs. `queue` is empty if the step covers all queues.", "step", "queue"),
 	}
-	r.clockSteps = counter("queuebox_clock_steps_total", "Jumps of the database clock by a second or more, by direction.", "direction")
+	r.clockSteps = counter("queuebox_clock_steps_total",
+		"Jumps of the database clock by a second or more: `forward` or `backward`.", "direction")
 	// Initialize metric series to zero, so that they are exported before their first increment.
 	r.clockSteps.WithLabelValues("forward")
 	r.clockSteps.WithLabelValues("backward")

@@ -64,7 +64,6 @@ func (s *reportingStore) during(d time.Duration) (calls map[storeop.Op]int) {
 	return calls
 }
 
-// Rules: D18
 func TestPostpone_SweepReplacesEmptyPolls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, r := runReporting(t)
@@ -117,7 +116,6 @@ func (s *deletingStore) Retain(context.Context, storage.RetainParams) (res stora
 	return res, nil
 }
 
-// Rules: D18
 func TestPostpone_RetentionBacksOffWhileItDeletesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &deletingStore{began: time.Now()}

@@ -1,5 +1,5 @@
 // Package presence tracks which workers are using this replica, and exchanges that list with the
-// other replicas through the database (M5). See docs/internals/adr/0015-worker-list.md.
+// other replicas through the database. See docs/internals/adr/0015-worker-list.md.
 package presence
 
 import (

@@ -189,7 +189,6 @@ func TestCounts_EnqueuesThatFitOutlastAStalledCount(t *testing.T) {
 	})
 }
 
-// Rules: A17
 func TestCounts_EnqueuesDoNotWaitForALargeCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &slowCounter{took: 100 * time.Millisecond}
@@ -236,7 +235,6 @@ func (s *manyQueues) newCache(t *testing.T) *Cache {
 	return New(t.Context(), Config{Store: s, List: list, Now: time.Now})
 }
 
-// Rules: A17
 func TestCounts_OldTotalRefusesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &manyQueues{}

@@ -38,7 +38,6 @@ func queueNamesOf(o Overview) (names []string) {
 	return names
 }
 
-// Rules: M7
 func TestMonitor_OverviewFindsAStuckQueueBeyondTheFirstPage(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		for i := range 2 * maxOverviewPage {
@@ -58,7 +57,6 @@ func TestMonitor_OverviewFindsAStuckQueueBeyondTheFirstPage(t *testing.T) {
 	})
 }
 
-// Rules: M9
 func TestMonitor_OverviewRanksAFailingQueueFirst(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		for i := range 2 * maxOverviewPage {
@@ -78,7 +76,6 @@ func TestMonitor_OverviewRanksAFailingQueueFirst(t *testing.T) {
 	})
 }
 
-// Rules: M7
 func TestMonitor_ShowsOnlyPermittedQueues(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.fill("mine", 1)
@@ -111,7 +108,6 @@ func TestMonitor_ShowsOnlyPermittedQueues(t *testing.T) {
 	})
 }
 
-// Rules: M7
 func TestMonitor_CallersShareTheMonitorsStatements(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.fill("q", 1)
@@ -199,7 +195,6 @@ func TestMonitor_RefreshDoesNotReadDeadLetters(t *testing.T) {
 	})
 }
 
-// Rules: M8
 func TestMonitor_HistoryCoversTheTimeBeforeTheFirstCall(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.add(30)

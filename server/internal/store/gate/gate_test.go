@@ -46,7 +46,6 @@ func fill(ctx context.Context, g *Gate, op storeop.Op) int {
 
 func succeed() error { return nil }
 
-// Rules: A15
 func TestGate_ReservedConnectionsSurviveAnyNumberOfPrincipals(t *testing.T) {
 	for connections, reserved := range map[int]int{1: 0, 2: 1, 4: 1, 10: 3, 100: 30} {
 		synctest.Test(t, func(t *testing.T) {
@@ -63,7 +62,6 @@ func TestGate_ReservedConnectionsSurviveAnyNumberOfPrincipals(t *testing.T) {
 	}
 }
 
-// Rules: A15
 func TestGate_ScansLeaveConnectionsForClaimsAndMaintenance(t *testing.T) {
 	for _, connections := range []int{3, 4, 10, 100} {
 		synctest.Test(t, func(t *testing.T) {
@@ -77,7 +75,6 @@ func TestGate_ScansLeaveConnectionsForClaimsAndMaintenance(t *testing.T) {
 	}
 }
 
-// Rules: A15
 func TestGate_CallBeyondItsShareWaitsAndIsRefused(t *testing.T) {
 	for _, c := range []struct {
 		class Class
@@ -94,7 +91,6 @@ func TestGate_CallBeyondItsShareWaitsAndIsRefused(t *testing.T) {
 	}
 }
 
-// Rules: A15
 func TestGate_SecondPrincipalIsServedWhileTheFirstHoldsAllItMay(t *testing.T) {
 	type load struct {
 		class Class
@@ -152,7 +148,6 @@ func TestGate_MaintainLeavesASmallPoolToEnqueues(t *testing.T) {
 	})
 }
 
-// Rules: A15
 func TestGate_LongScanDoesNotPutSharedBatchesLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, ctx := newGate(10), t.Context()

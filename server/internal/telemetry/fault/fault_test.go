@@ -9,7 +9,6 @@ import (
 	"github.com/queuebox/queuebox/server/internal/api"
 )
 
-// Rules: M10
 func TestFault_NoticeDoesNotHideAnotherReplicasProblem(t *testing.T) {
 	now := func() time.Time { return time.Unix(1000, 0) }
 	held := NewTable(nil, "a", now)
@@ -24,7 +23,6 @@ func TestFault_NoticeDoesNotHideAnotherReplicasProblem(t *testing.T) {
 	}
 }
 
-// Rules: M10
 func TestFault_IsPartialOnlyIfItIsOnEveryReplica(t *testing.T) {
 	now := func() time.Time { return time.Unix(1000, 0) }
 	some := NewTable(nil, "a", now)

@@ -81,7 +81,6 @@ func (w *world) size() (records, bytes int) {
 	return records, bytes
 }
 
-// Rules: M8
 func TestHistory_FailedWriteIsRepeatedAndCountedOnce(t *testing.T) {
 	for name, fault := range map[string]faults.Fault{
 		"lost response":        {DropResponse: true},
@@ -108,7 +107,6 @@ func TestHistory_FailedWriteIsRepeatedAndCountedOnce(t *testing.T) {
 	}
 }
 
-// Rules: M8
 func TestHistory_ConcurrentReplicasLoseNothing(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.replica(), w.replica()
@@ -120,7 +118,6 @@ func TestHistory_ConcurrentReplicasLoseNothing(t *testing.T) {
 	w.requireEnqueued(3, 3)
 }
 
-// Rules: M8
 func TestHistory_OutageKeepsAtMostAnHour(t *testing.T) {
 	w := newWorld(t)
 	r := w.replica()
@@ -135,7 +132,6 @@ func TestHistory_OutageKeepsAtMostAnHour(t *testing.T) {
 	w.requireEnqueued(236, 236)
 }
 
-// Rules: M8
 func TestHistory_RestartsAddNoRecords(t *testing.T) {
 	w := newWorld(t)
 	for range 30 {
@@ -149,7 +145,6 @@ func TestHistory_RestartsAddNoRecords(t *testing.T) {
 	w.requireEnqueued(30, 30)
 }
 
-// Rules: M8
 func TestHistory_OldPointsExpireAndTheirRecordsAreReused(t *testing.T) {
 	w := newWorld(t)
 	began := w.now
@@ -165,7 +160,6 @@ func TestHistory_OldPointsExpireAndTheirRecordsAreReused(t *testing.T) {
 	require.EqualValues(t, 1, n)
 }
 
-// Rules: M8
 func TestHistory_RecordingContinuesAfterTheClockIsSetBack(t *testing.T) {
 	w := newWorld(t)
 	w.record(Point{Enqueued: 1})
@@ -176,7 +170,6 @@ func TestHistory_RecordingContinuesAfterTheClockIsSetBack(t *testing.T) {
 	w.requireEnqueued(3, 3)
 }
 
-// Rules: M8
 func TestHistory_UnreadableRecordIsReplaced(t *testing.T) {
 	w, g := newWorld(t), hourRing()
 	require.NoError(t, w.store.PutRecord(t.Context(), storage.PutRecordParams{Kind: g.kind(), Name: g.name(1, w.now), Body: []byte("garbage")}))
@@ -199,7 +192,6 @@ func TestHistory_RecentRereadsOnlyChangedRecords(t *testing.T) {
 	}
 }
 
-// Rules: M8
 func TestHistory_BacklogIsDerivedBetweenCounts(t *testing.T) {
 	w := newWorld(t)
 	w.record()
@@ -220,7 +212,6 @@ func TestHistory_BacklogIsDerivedBetweenCounts(t *testing.T) {
 	require.Equal(t, []int64{129, 150}, []int64{day.Backlog, day.Peak})
 }
 
-// Rules: M8
 func TestHistory_MainErrorSurvivesManyDistinctErrors(t *testing.T) {
 	w := newWorld(t)
 	w.record(Failure("earlier"), Failure("earlier"), Failure("earlier"), Failure("earlier"))
@@ -237,7 +228,6 @@ func TestHistory_MainErrorSurvivesManyDistinctErrors(t *testing.T) {
 	require.Equal(t, "timeout", w.read(24*time.Hour).Total().Errors.Top())
 }
 
-// Rules: M8
 func TestHistory_ErrorsThatDifferInAnIDCountAsOne(t *testing.T) {
 	w := newWorld(t)
 	events := []Point{Failure("timeout"), Failure("timeout"), Failure("timeout")}
@@ -248,7 +238,6 @@ func TestHistory_ErrorsThatDifferInAnIDCountAsOne(t *testing.T) {
 	require.Equal(t, "order …: HTTP 503", w.read(time.Hour).Total().Errors.Top())
 }
 
-// Rules: M8
 func TestHistory_ErrorsAreShortAndValid(t *testing.T) {
 	for _, text := range []string{strings.Repeat("é", 1000), "a" + strings.Repeat("\xff", 1000), "\nfirst\nsecond"} {
 		got := Failure(text).Errors.Top()
@@ -264,7 +253,6 @@ func busy() Point {
 	return p.plus(Failure("1 "+strings.Repeat("e", 2000)), 0).plus(LostBy(strings.Repeat("w", 255)), 0)
 }
 
-// Rules: M8
 func TestHistory_WritesAndCountsDoNotGrowWithTheQueues(t *testing.T) {
 	w := newWorld(t)
 	r := w.replica()
@@ -282,7 +270,6 @@ func TestHistory_WritesAndCountsDoNotGrowWithTheQueues(t *testing.T) {
 	w.requireEnqueued(2, 2) // the busiest queue is kept
 }
 
-// Rules: M8
 func TestHistory_ThousandBusyQueuesNeedUnder200MB(t *testing.T) {
 	need.Slow(t, "writes a day of history")
 	w, p := newWorld(t), busy()

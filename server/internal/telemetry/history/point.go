@@ -1,5 +1,5 @@
 // Package history records what happened in each queue during the last 24 hours, summed over all
-// replicas (M8). See docs/internals/adr/0022-history.md.
+// replicas. See docs/internals/adr/0022-history.md.
 package history
 
 import (

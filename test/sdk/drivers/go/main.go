@@ -1,4 +1,4 @@
-// This program is the conformance driver for the Go client; see docs/internals/sdk-conformance.md.
+// This program is the conformance driver for the Go client; see docs/internals/write-a-client.md.
 package main
 
 import (

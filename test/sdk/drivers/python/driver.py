@@ -1,4 +1,4 @@
-"""The conformance driver for both Python APIs. See docs/internals/sdk-conformance.md.
+"""The conformance driver for both Python APIs. See docs/internals/write-a-client.md.
 
 Commands and steps are written once, as coroutines. With the sync API they never suspend.
 """

@@ -1,4 +1,4 @@
-// The conformance driver of the TypeScript SDK. See docs/internals/sdk-conformance.md.
+// The conformance driver of the TypeScript SDK. See docs/internals/write-a-client.md.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";

@@ -54,7 +54,7 @@ import java.util.concurrent.Callable;
 import java.util.function.Consumer;
 import org.slf4j.MDC;
 
-/** Runs the commands in docs/internals/sdk-conformance.md with the SDK's public API. */
+/** Runs the commands in docs/internals/write-a-client.md with the SDK's public API. */
 public final class Driver {
   private static final ObjectMapper JSON =
       new ObjectMapper(

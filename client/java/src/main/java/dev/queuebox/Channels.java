@@ -24,7 +24,7 @@ import java.util.concurrent.Executor;
 import java.util.function.Supplier;
 import java.util.regex.Pattern;
 
-/** Builds the gRPC channel and credentials. See docs/guides/write-a-client.md for the settings. */
+/** Builds the gRPC channel and credentials. See docs/internals/write-a-client.md. */
 final class Channels {
   static final String PLAINTEXT = "QUEUEBOX_SERVER_PLAINTEXT";
   private static final String TOKEN_FILE = "QUEUEBOX_TOKEN_FILE";
