@@ -37,10 +37,11 @@ EACH := scripts/each-module
 RUNNER := .tools/bin/suites
 LINT := .tools/bin/golangci-lint
 LINTER := '$(or $(GOLANGCI_LINT),$(CURDIR)/$(LINT))'
+SITE := .tools/site
 BENCHSTAT := .tools/bin/benchstat
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release demo demo-console demo-polyglot demo-relay demo-tenants fuzz check generate lint linter fmt tools clean
+.PHONY: help build install release demo demo-console demo-polyglot demo-relay demo-tenants fuzz check generate docs lint linter fmt tools clean
 .PHONY: test test-all torture suites smoke-sqlserver $(RUNNER)
 .PHONY: bench bench-peers bench-steady bench-shapes bench-backlog bench-shards
 
@@ -116,11 +117,23 @@ check: linter ## Check generated files, compatibility and lint.
 generate: ## Regenerate the stubs, reference pages and OpenAPI.
 	scripts/buf generate
 	$(GO) run ./internal/config/docgen docs/reference/configuration.md
+	QUEUEBOX_TEST_UPDATE_DOCS=1 QUEUEBOX_TEST_ENGINES=sqlite $(GO) test -vet=off -count=1 -p=1 -run '^TestReference_' \
+		./cmd/queuebox-server ./server ./server/relay
 	scripts/buf build --as-file-descriptor-set -o - | $(GO) run ./internal/apigen docs/reference/api.md server/internal/httpapi/openapi.json
 	@for sdk in python typescript; do \
 		$(MAKE) -s -C client/$$sdk generate || \
 			echo "WARNING: the $$sdk stubs were not regenerated. After any change to proto/, even to a comment, run make -C client/$$sdk generate." >&2; \
 	done
+
+docs: $(SITE)/venv/installed ## Build the searchable site. Needs Python 3.11.
+	$(SITE)/venv/bin/python scripts/site/stage.py $(SITE)
+	$(SITE)/venv/bin/zensical build --clean --strict --config-file $(SITE)/mkdocs.yml
+	@echo 'To read the site, run: python3 -m http.server --bind 127.0.0.1 --directory $(SITE)/html'
+
+$(SITE)/venv/installed: scripts/site/requirements.txt
+	python3 -m venv --clear --without-pip $(@D)
+	python3 -m pip --python $(@D)/bin/python install --quiet --no-compile --requirement $<
+	touch $@
 
 lint: linter ## Run golangci-lint.
 	$(EACH) $(LINTER) run $(LINTFLAGS) ./...

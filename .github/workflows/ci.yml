@@ -28,6 +28,7 @@ jobs:
       - run: scripts/install-sdk python "$PWD/.tools/python"
       - run: QUEUEBOX_DEMO_PYTHON="$PWD/.tools/python/venv/bin/python" QUEUEBOX_DEMO_REQUIRE_PYTHON=1 make demo
       - run: make -k test check
+      - run: make docs
 
   # Each suite of make test-all.
   ci:
