@@ -249,6 +249,6 @@ type Pacer interface {
 	Pace(ctx context.Context, queueID int64)
 }
 
-// Keyed reports whether the message identified by ref has an ordering key. If c.OddKeyed is false,
+// Keyed reports whether the message identified by ref is [NewMessage.Keyed]. If c.OddKeyed is false,
 // ref does not carry this information and Keyed always returns false.
 func (c Capabilities) Keyed(ref Ref) bool { return c.OddKeyed && ref.Position&1 == 1 }

@@ -28,7 +28,7 @@ type endpoint struct {
 	// (SASL `EXTERNAL`).
 	// Default: `guest`.
 	Username string `yaml:"username"`
-	// A [secret](relay.md#secrets) with the user's password.
+	// A [secret](relay.md#secrets) with the user's password. Set it together with `username`.
 	// Default: `guest`.
 	Password relay.Secret `yaml:"password"`
 	// [TLS settings](relay.md#tls) for `amqps://`.

@@ -30,7 +30,7 @@ const (
 	retentionCatchUp = time.Minute
 	// These constants bound the interval between polls for rows that applications wrote in their own
 	// transactions. The interval grows while polls find nothing, but stays below one second, the
-	// longest delay that the contract allows for processing such a row (E12).
+	// delay that docs/concepts/guarantees.md gives for such a row.
 	minClientTxPoll, maxClientTxPoll = 25 * time.Millisecond, 900 * time.Millisecond
 	// maxRetentionInterval bounds the retention job's pause, which doubles while it deletes nothing.
 	maxRetentionInterval = 30 * time.Second
