@@ -68,6 +68,7 @@ def convert(page: Path, files: dict[Path, Path]) -> str:
     text = LINK.sub(relink, page.read_text())
     # These marks are for the tests that run a page's commands.
     text = re.sub(r'(?m)^(```.*) variant="[^"]*"', r"\1", text)
+    text = re.sub(r'(?m)^```sh title="(variables|try|test)"', "```sh", text)
     text = re.sub(r"(?m)^ *<!--.*-->$", "", text)
     # Python-Markdown needs more indentation in lists than GitHub does.
     return mdformat.text(text, extensions={"gfm", "mkdocs"}, options={"number": True})
