@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -204,6 +205,7 @@ func TestHeartbeat_EndsBeforeMaxConnectionAge(t *testing.T) {
 
 func TestHeartbeat_PingDoesNotWaitForTheDatabase(t *testing.T) {
 	withFakeClock(t, func(t *testing.T, h *harness) {
+		synctest.Wait() // the server accepts no connection until its first check of the database has ended
 		stalled := make(chan struct{})
 		defer close(stalled)
 		h.faults.Inject(faults.Any, faults.Fault{OnCall: func() { <-stalled }})

@@ -87,6 +87,7 @@ func withFake(t *testing.T, test func(t *testing.T, f *fake, c *Client), opts ..
 		queueboxv1.RegisterProducerServiceServer(f.grpc, f)
 		served := make(chan error, 1)
 		go func() { served <- f.grpc.Serve(f.listener) }()
+		synctest.Wait() // Serve fails if a short test stops the server first
 
 		c, err := Dial("passthrough:///fake", append([]Option{
 			WithInsecure(), WithWorkerID("w"), WithDialOptions(grpc.WithContextDialer(f.dial)),

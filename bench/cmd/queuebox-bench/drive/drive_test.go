@@ -69,7 +69,7 @@ func TestDrive_OrdersHaveTheRequestedSize(t *testing.T) {
 
 // The delay before a retry must not count as latency.
 func TestDrive_ProductionMeasuresFirstAttempts(t *testing.T) {
-	p := &production{meter: &Meter{}, began: time.Now()}
+	p := &production{Profile: &Profile{}, meter: &Meter{}, began: time.Now()}
 	p.meter.Open()
 	require.NoError(t, p.handle(&event{}, 1))
 	require.Error(t, p.handle(&event{Fail: true}, 1))
