@@ -182,7 +182,7 @@ func table() []suite {
 			group:    groupAll,
 			alone:    true,
 			parallel: 32,
-			command:  `scripts/test sqlite,postgres,mysql ./test/sdk -sdk="$SDKS" $FLAGS`,
+			command:  `scripts/test sqlite,postgres,mysql -timeout=90m ./test/sdk -sdk="$SDKS" $FLAGS`,
 		},
 		{
 			name:    "mongodb",
