@@ -157,7 +157,8 @@ bench-shapes: ## Measure the cost of keys, replicas, limits and more.
 	$(WITH) sh -ec 'for run in Shapes:10x Idle:1x OldSnapshot:1x; do \
 		$(GO) test -run "^$$" -bench "^Benchmark$${run%:*}$$" -benchtime="$${run#*:}" -count=$(COUNT) -timeout=60m ./bench; done'
 
-bench-backlog: ## Measure what millions of waiting messages cost.
+# Measures what millions of waiting messages cost.
+bench-backlog:
 	$(GO) test ./bench -run '^$$' -bench '^BenchmarkBacklog$$' -benchtime=1x -timeout=0 -v $(ARGS)
 
 # Measures the cost of each shard of a MongoDB cluster.
