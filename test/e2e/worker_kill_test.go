@@ -33,7 +33,6 @@ type workerLog struct {
 // Rules: D4, K7
 func TestWorkerKill_KillUnderAWorkerWith200Handlers_Torture(t *testing.T) {
 	need.Slow(t, "kills the server under load")
-	t.Parallel()
 	messages := need.Size(1200, 3000)
 	EachParallel(t, func(t *testing.T, db *Database) { killUnderWorker(t, db, messages) })
 }
