@@ -45,6 +45,10 @@ func stopsRenewingAfterDisconnect(*scenario) defect {
 	var disconnected atomic.Bool
 	return defect{failure: "renewals resume after a restart", wire: func(f frame) error {
 		disconnected.CompareAndSwap(false, f.end != nil && (f.stream || !errors.Is(f.end, io.EOF)))
+		// A draining server ends its calls without an error.
+		for _, r := range find[*pb.ClaimResponse](f) {
+			disconnected.CompareAndSwap(false, r.GetEmptyReason() == pb.EmptyReason_EMPTY_REASON_DRAINING)
+		}
 		return dropRenewals(disconnected.Load)(f)
 	}}
 }
@@ -104,14 +108,11 @@ func forgetsRunningHandlers(*scenario) defect {
 }
 
 func treatsCancelAsLoss(*scenario) defect {
-	return defect{failure: "the signal names its cause", wire: each(func(m proto.Message) {
-		switch m := m.(type) {
-		case *pb.Revocation:
-			m.ClaimLost = true
-		case *pb.RenewResponse:
-			m.CancelRequested = false
+	return defect{failure: "the signal names its cause", output: func(o *output) {
+		if o.Event == "cancelled" {
+			o.Cause = "lost"
 		}
-	})}
+	}}
 }
 
 func renewsWithUnaryCalls(*scenario) defect {

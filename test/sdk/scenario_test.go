@@ -215,8 +215,10 @@ func (s *scenario) completesLater(id string) {
 func (s *scenario) renews(rule, id string) {
 	before := s.message(id).GetLeaseExpireTime().AsTime()
 	s.until("a renewal: "+rule, func() bool {
+		asked := time.Now()
 		m := s.message(id)
 		s.Equal("PROCESSING", state(m), rule)
+		s.Truef(m.GetLeaseExpireTime().AsTime().After(asked), "the lease expired: %s", rule)
 		return m.GetLeaseExpireTime().AsTime().After(before)
 	})
 }
