@@ -98,7 +98,7 @@ func renewalStalls(s *scenario) {
 	id := s.enqueue(gate)
 	var stalled atomic.Bool
 	s.hold(func(f frame) bool { return len(renewals(f)) > 0 && !stalled.Swap(true) })
-	s.connect().work(1).await("started", id)
+	s.connect().work(1, withDefaultLease()).await("started", id)
 	s.renews("K2: a stalled renewal is retried", id)
 	open()
 	s.completes("a stalled renewal costs no attempt", id)

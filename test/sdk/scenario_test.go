@@ -110,6 +110,9 @@ func leases(n int) time.Duration { return time.Duration(n) * *shortLease }
 
 func withLease(d time.Duration) obj { return obj{"lease_ms": d.Milliseconds()} }
 
+// withDefaultLease asks for the lease that a queue grants by default.
+func withDefaultLease() obj { return withLease(30 * time.Second) }
+
 // step returns a handler step.
 func step(do string, fields ...obj) obj { return merge(obj{"do": do}, fields...) }
 

@@ -28,7 +28,7 @@ func frozenReplica(s *scenario) {
 	during, openDuring := s.gate()
 	after, openAfter := s.gate()
 	ids := append(s.enqueueMany(7, after), s.enqueue(during))
-	d := s.connect().work(len(ids) + 1)
+	d := s.connect().work(len(ids)+1, withDefaultLease())
 	d.await("started", ids...)
 
 	// The worst time is shortly before a renewal, and just after other traffic.
@@ -73,7 +73,7 @@ func behindNginx(s *scenario) {
 	s.network.Retarget(address)
 	gate, open := s.gate()
 	id := s.enqueue(gate)
-	s.connect().work(2).await("started", id)
+	s.connect().work(2, withDefaultLease()).await("started", id)
 	connections := s.network.Accepted()
 	s.outlivesLease(rule, id)
 	s.Equal(connections, s.network.Accepted(), "keepalive pings do not break the connection")
@@ -86,7 +86,7 @@ func briefPause(s *scenario) {
 	const rule = "K1: leases are renewed after a pause"
 	gate, open := s.gate()
 	id := s.enqueue(gate)
-	d := s.connect().work(2)
+	d := s.connect().work(2, withDefaultLease())
 	d.await("started", id)
 	time.Sleep(8 * time.Second)
 	d.signal("STOP")
