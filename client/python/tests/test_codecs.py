@@ -152,6 +152,23 @@ def test_pydantic_model_selects_its_codec():
     assert run_handler(users, lambda job: job.data, User(Age=3)).result == User(Age=3)
 
 
+def test_a_decoder_error_is_stored_but_not_logged(caplog):
+    class Quoting:
+        content_type = "text/plain"
+
+        def encode(self, value):
+            return value.encode()
+
+        def decode(self, payload):
+            return int(payload)
+
+    run = run_handler(Client().queue("q", Quoting()), print, "secret")
+    assert run.reason_code == "decode_error"
+    assert "secret" in run.error
+    assert "secret" not in caplog.text
+    assert "cannot decode" in caplog.text
+
+
 class Invoice(pydantic.BaseModel):
     model_config = pydantic.ConfigDict(
         alias_generator=pydantic.alias_generators.to_camel, populate_by_name=True

@@ -176,7 +176,8 @@ def _prepare(job: Job[Any]) -> None:
     try:
         _ = job.data
     except QueueBoxError as error:
-        log.error("retrying %r: %s", job, error)
+        # The decoder's text is not logged, because it can quote the payload.
+        log.error("cannot decode %r; see its last error", job)
         raise _Undecodable(error) from None
 
 
