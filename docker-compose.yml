@@ -45,13 +45,14 @@ services:
   postgres:
     image: postgres:17
     environment:
-      POSTGRES_USER: queuebox
+      # A role named queuebox would create an application's tables in QueueBox's schema.
+      POSTGRES_USER: queue_owner
       POSTGRES_PASSWORD: queuebox
       POSTGRES_DB: queuebox
     volumes:
       - postgres:/var/lib/postgresql/data
     healthcheck:
-      test: ["CMD-SHELL", "pg_isready --host=127.0.0.1 --username=queuebox --dbname=queuebox"]
+      test: ["CMD-SHELL", "pg_isready --host=127.0.0.1 --username=queue_owner --dbname=queuebox"]
       interval: 2s
       timeout: 3s
       retries: 30
