@@ -31,6 +31,15 @@ class QueueBoxTesterTest {
       tester.client().queue("q", String.class, String.class);
 
   @Test
+  void wildcardListsEveryTaskButNoPlainMessage() {
+    queue.enqueue("plain");
+    queue.task("first", String.class).enqueue("a");
+    queue.task("second", String.class).enqueue("b");
+    var jobs = tester.enqueued(queue.task("*", String.class));
+    assertEquals(List.of("a", "b"), jobs.stream().map(Job::data).toList());
+  }
+
+  @Test
   void failureDiscardsFollowUpsButNotEnqueues() {
     var run =
         tester.run(
