@@ -131,10 +131,11 @@ func transactionRoundTrips(s *scenario) {
 	commit := slices.IndexFunc(statements, func(sql string) bool { return strings.HasPrefix(strings.ToUpper(sql), "COMMIT") })
 	s.Truef(0 <= first && first < commit, "the transaction passes through the proxy: %q", statements)
 	sent := slices.DeleteFunc(statements[first:commit], func(sql string) bool { return sql == transaction["sql"] })
-	if len(sent) > 1 && strings.Contains(sent[0], "set_config(") {
-		sent = sent[1:]
+	want := 1
+	if strings.HasPrefix(s.variants[0].name, "typescript") {
+		want = 2 // it first records the call in its transaction
 	}
-	s.Len(sent, 1, "K14: an enqueue sends one statement, after an optional mark of its transaction")
+	s.Len(sent, want, "the statements of one enqueue")
 }
 
 func transactionDeclares(s *scenario) {
