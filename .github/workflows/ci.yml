@@ -34,7 +34,7 @@ jobs:
   ci:
     name: ${{ matrix.suite }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 40
+    timeout-minutes: 100 # the suite sdks may take 90
     strategy:
       fail-fast: false
       matrix:
