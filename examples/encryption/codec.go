@@ -5,7 +5,7 @@
 //	orders := queuebox.NewResultQueue[Order, Receipt](client, "orders").WithCodec(codec)
 //
 // To rotate, give the new key to all clients, and then make it the current one. Keep the old key
-// until its messages are gone, because a worker dead-letters a message that it cannot decrypt.
+// until its messages are gone, because a message that no worker can decrypt uses up its attempts.
 package encryption
 
 import (
