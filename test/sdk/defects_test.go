@@ -289,7 +289,7 @@ func leavesEnqueueUncommitted(*scenario) defect {
 
 // checksBeforeEnqueue sends a query in place of the application's statement.
 func checksBeforeEnqueue(s *scenario) defect {
-	return defect{failure: "an enqueue sends one statement", command: func(c obj) { c["sql"] = "SELECT 1 FROM " + s.queue }}
+	return defect{failure: "the statements of one enqueue", command: func(c obj) { c["sql"] = "SELECT 1 FROM " + s.queue }}
 }
 
 func hidesRefusal(*scenario) defect {
