@@ -36,7 +36,11 @@ import (
 
 const maxRSS = 300_000_000
 
-func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
+func TestMain(m *testing.M) {
+	// The memory limits apply to the server's own tuning of the garbage collector, which GOGC disables.
+	_ = os.Unsetenv("GOGC")
+	os.Exit(e2e.Main(m))
+}
 
 // Each attack runs against a new server with default limits, first without and then with a token.
 func TestHostile_Clients(t *testing.T) {
