@@ -53,7 +53,8 @@ func TestStreamMemory_UnreadStreamsShareMemoryLimit(t *testing.T) {
 		used := int64(h.value("queuebox_stream_bytes"))
 		peak = max(peak, used)
 	}
-	h.releaseOnClose(h.ctx(), m)
+	// A stream on that connection is served too. The first lease may have expired by now.
+	h.releaseOnClose(h.ctx(), h.claim())
 	require.LessOrEqual(t, peak, int64(limit/2)+256<<10, "concurrent requests stay within the connection's share")
 	cancel()
 	h.eventually("all memory is released", func() bool {
