@@ -132,7 +132,7 @@ func transactionRoundTrips(s *scenario) {
 	s.Truef(0 <= first && first < commit, "the transaction passes through the proxy: %q", statements)
 	sent := slices.DeleteFunc(statements[first:commit], func(sql string) bool { return sql == transaction["sql"] })
 	want := 1
-	if strings.HasPrefix(s.variants[0].name, "typescript") {
+	if database.Name == e2e.EnginePostgres && strings.HasPrefix(s.variants[0].name, "typescript") {
 		want = 2 // it first records the call in its transaction
 	}
 	s.Len(sent, want, "the statements of one enqueue")
