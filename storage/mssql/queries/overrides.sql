@@ -19,7 +19,7 @@ m.keyed
 
 -- part: ready_range n access bounds
 -- The first n claimable messages in one range of message_ready.
-{{$columns := "m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, m.state, m.lease_end, m.worker_id" -}}
+{{$columns := "m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, m.state, m.attempt, m.lease_end, m.worker_id" -}}
 SELECT {{$columns}}, m.keyed FROM (
         SELECT TOP ({{$n}}) {{$columns}},
             {{keyed}} AS keyed
