@@ -49,15 +49,8 @@ func (tr tree) scope(s ast.Statement) scope {
 				add(n.Alias.Value, src)
 			}
 		case *ast.QueryDerivedTable:
-			src := source{}
-			for _, c := range n.Columns {
-				src.columns = append(src.columns, c.Value)
-			}
-			if q := query(n.QueryExpression); q != nil && len(src.columns) == 0 {
-				src.columns = columnsOf(q.SelectElements)
-			}
 			if n.Alias != nil {
-				add(n.Alias.Value, src)
+				add(n.Alias.Value, source{columns: derivedColumns(n)})
 			}
 		case *ast.VariableTableReference:
 			if columns := tr.variableColumns(n.Variable.Name); n.Alias != nil {
@@ -87,6 +80,17 @@ func (tr tree) scope(s ast.Statement) scope {
 		}
 	}
 	return sc
+}
+
+// derivedColumns returns the columns of a derived table.
+func derivedColumns(d *ast.QueryDerivedTable) (columns []string) {
+	for _, c := range d.Columns {
+		columns = append(columns, c.Value)
+	}
+	if q := query(d.QueryExpression); q != nil && len(columns) == 0 {
+		return columnsOf(q.SelectElements)
+	}
+	return columns
 }
 
 // variableColumns returns the columns of the table variable with the given name.
@@ -149,7 +153,35 @@ func columnsExist(f file, _ want, l dbSchema) []string {
 				found = append(found, "no column "+f.tree.source(c))
 			}
 		}
+		for _, q := range all[*ast.QuerySpecification](s) {
+			walk(q.FromClause, func(node any) bool {
+				d, derived := node.(*ast.QueryDerivedTable)
+				if derived {
+					found = append(found, missingFromDerived(f, q, d)...)
+				}
+				_, nested := node.(*ast.QuerySpecification)
+				return !nested
+			})
+		}
 	}
+	return found
+}
+
+// missingFromDerived reports the columns that q reads from its derived table d, but that d lacks.
+// A [scope] would accept them if a table inside d had the same alias.
+func missingFromDerived(f file, q *ast.QuerySpecification, d *ast.QueryDerivedTable) (found []string) {
+	walk(q, func(node any) bool {
+		switch n := node.(type) {
+		case *ast.QuerySpecification: // a subquery can give the alias another meaning
+			return n == q || !aliases(n.FromClause)[d.Alias.Value]
+		case *ast.ColumnReferenceExpression:
+			name, qualified := strings.CutPrefix(f.tree.source(n), d.Alias.Value+".")
+			if qualified && !slices.Contains(derivedColumns(d), last(n.MultiPartIdentifier)) {
+				found = append(found, "no column "+name+" in the derived table "+d.Alias.Value)
+			}
+		}
+		return node != any(d)
+	})
 	return found
 }
 

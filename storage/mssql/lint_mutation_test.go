@@ -41,6 +41,7 @@ func TestLint_DetectsStatementDefects_NoRace(t *testing.T) {
 		{"no schema", "queue_get", "queuebox.queue", "queue", "has no schema"},
 		{"unknown table", "queue_get", "queuebox.queue", "queuebox.queues", "no table"},
 		{"misspelled column", "renew", "m.token = j.token", "m.tokn = j.token", "no column m.tokn"},
+		{"column that a derived table omits", "claim_lock", "m.state, m.attempt, ", "m.state, ", "no column attempt in the derived table m"},
 		{"unknown list column", "renew", "m.token = j.token", "m.token = j.claim", "no column j.claim"},
 		{"missing required column", "settle_history", ", outcome, dead_reason)", ", outcome)", "settlement.dead_reason is required"},
 		{"fewer values than columns", "settle_history", ", j.outcome, j.reason", ", j.outcome", "8 columns and 7 values"},
