@@ -37,6 +37,9 @@ func batchesToCompile(t *testing.T, declared map[string][]string) map[string]str
 	for _, m := range regexp.MustCompile(`(?m)^-- name: (\w+)`).FindAllStringSubmatch(string(checks), -1) {
 		batches["check/"+m[1]] = sqlfile.Check(os.DirFS("."), m[1])
 	}
+	for name, text := range mssql.ComposedStatements(t) {
+		batches["check/"+name] = text
+	}
 	return batches
 }
 
