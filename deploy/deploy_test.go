@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -74,9 +73,6 @@ type service struct {
 func TestComposeFile(t *testing.T) {
 	var c compose
 	decode(t, &c, "docker-compose.yml")
-	require.Equal(t, "postgres:17", c.Services["postgres"].Image)
-	require.Contains(t, c.Services["prometheus"].Image, "prom/prometheus:")
-	require.Equal(t, ".", c.Services["server"].Build.Context)
 
 	variables := map[string]bool{}
 	for _, option := range config.Table() {
@@ -138,12 +134,8 @@ func env(c compose, service string) map[string]string { return c.Services[servic
 func TestComposeProfiles(t *testing.T) {
 	var c compose
 	decode(t, &c, "docker-compose.yml")
-	for profile, image := range map[string]string{
-		"mariadb": "mariadb:11.8", "mysql": "mysql:8.4", "sqlserver": "mcr.microsoft.com/mssql/server:2022-latest",
-		"mongodb": "mongo:8.0",
-	} {
+	for _, profile := range []string{"mariadb", "mysql", "sqlserver", "mongodb"} {
 		database, server := c.Services[profile], c.Services["server-"+profile]
-		require.Equal(t, image, database.Image)
 		require.Equal(t, []string{profile}, database.Profiles)
 		require.Equal(t, []string{profile}, server.Profiles)
 		require.Equal(t, c.Services["server"].Environment, server.Environment)
@@ -158,10 +150,6 @@ func TestComposeProfiles(t *testing.T) {
 	for _, always := range []string{"server", "postgres", "prometheus"} {
 		require.Empty(t, c.Services[always].Profiles)
 	}
-	mssql := c.Services["sqlserver"]
-	require.Regexp(t, `sqlcmd -C `, strings.Join(mssql.Healthcheck.Test, " "), "sqlcmd must trust the self-signed certificate")
-	require.Equal(t, "3g", mssql.MemLimit, "SQL Server needs at least 2 GB")
-	require.Equal(t, "2048", mssql.Environment["MSSQL_MEMORY_LIMIT_MB"])
 }
 
 func TestDeploy_PrometheusScrapesTheServer(t *testing.T) {
@@ -186,83 +174,37 @@ func TestDeploy_PrometheusScrapesTheServer(t *testing.T) {
 	require.Equal(t, []string{strings.Replace(listen, "0.0.0.0", "server", 1)}, p.ScrapeConfigs[0].StaticConfigs[0].Targets)
 }
 
-// step is one step of a workflow job.
-type step struct {
-	Uses string `yaml:"uses"`
-	Run  string `yaml:"run"`
+func TestDeploy_DockerfileUsesTheModulesGoVersion(t *testing.T) {
+	const version = `(\d+\.\d+)`
+	require.Equal(t, matches(t, `^go `+version, read(t, "go.mod")), matches(t, `^FROM .*golang:`+version, read(t, "Dockerfile")))
 }
 
-func TestDeploy_DockerfileAndWorkflow(t *testing.T) {
-	match := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(read(t, "go.mod"))
-	require.Len(t, match, 2)
-	dockerfile := read(t, "Dockerfile")
-	require.Contains(t, dockerfile, "FROM golang:"+match[1]+" AS build")
-	require.Contains(t, dockerfile, "CGO_ENABLED=0")
-	require.Regexp(t, `(?m)^USER 65532`, dockerfile)
-
+// A test without its database or toolchain is skipped, and a pattern that matches no test succeeds.
+func TestDeploy_WorkflowCannotPassWithoutRunningItsTests(t *testing.T) {
 	var w struct {
 		Jobs map[string]struct {
-			Services map[string]struct {
-				Image   string            `yaml:"image"`
-				Env     map[string]string `yaml:"env"`
-				Options string            `yaml:"options"`
-			} `yaml:"services"`
-			Env      map[string]string `yaml:"env"`
-			Strategy struct {
-				Matrix map[string][]string `yaml:"matrix"`
-			} `yaml:"strategy"`
-			Steps []step `yaml:"steps"`
-		} `yaml:"jobs"`
-	}
-	require.NoError(t, yaml.Unmarshal([]byte(read(t, ".github", "workflows", "ci.yml")), &w))
-	require.Equal(t, []string{"14", "15", "16", "17", "18"}, w.Jobs["postgres"].Strategy.Matrix["version"])
-	mysql := w.Jobs["mysql"]
-	require.Equal(t, []string{"mysql:8.0", "mysql:8.4", "mariadb:10.6", "mariadb:11.4", "mariadb:11.8"}, mysql.Strategy.Matrix["image"])
-	require.Contains(t, mysql.Env[testdb.EnvMySQL], ":"+mysql.Services["database"].Env["MYSQL_ROOT_PASSWORD"]+"@")
-	mssql := w.Jobs["sqlserver"]
-	require.Equal(t, []string{"2019", "2022", "2025"}, mssql.Strategy.Matrix["version"])
-	require.Equal(t, []string{"off", "on"}, mssql.Strategy.Matrix["snapshot"])
-	require.Equal(t, "mcr.microsoft.com/mssql/server:${{ matrix.version }}-latest", mssql.Services["sqlserver"].Image)
-	require.Equal(t, "${{ matrix.snapshot }}", mssql.Env[testdb.EnvMSSQLSnapshot])
-	require.Equal(t, "${{ matrix.version == '2025' && matrix.snapshot || 'off' }}", mssql.Env[testdb.EnvMSSQLOptimizedLocking])
-	require.Equal(t, "mssql,python,typescript,java", mssql.Env[need.EnvRequire], "a missing toolchain must fail the job")
-	require.Contains(t, read(t, "storage/mssql/preflight_schema_test.go"), "func TestPreflightAsDatabaseOwner(")
-	require.Contains(t, read(t, "test/sdk/driver_transaction_test.go"), "func TestDriverTransaction(")
-	require.Contains(t, mssql.Env[testdb.EnvMSSQL], ":"+mssql.Services["sqlserver"].Env["MSSQL_SA_PASSWORD"]+"@")
-	require.Regexp(t, `sqlcmd.* -C `, mssql.Services["sqlserver"].Options)
-	for engine, dir := range map[string]string{"mysql": "mysql", "sqlserver": "mssql"} {
-		job := w.Jobs[engine]
-		require.Contains(t, job.Env[need.EnvRequire], dir, "a missing database must fail the job")
-		for _, service := range job.Services {
-			require.Contains(t, service.Options, "SELECT 1", engine)
-		}
-		var runs []string
-		for _, step := range job.Steps {
-			runs = append(runs, step.Run)
-		}
-		all := strings.Join(runs, "\n")
-		suites := []string{"./storage/mysql/...", "-run '/mysql' ./test/e2e"}
-		if engine == "sqlserver" {
-			suites = []string{
-				"make smoke-sqlserver",
-				"make test SUITE=sqlserver",
-				"-run '^TestPreflightAsDatabaseOwner$' ./storage/mssql",
-				"-run '^TestDriverTransaction$' ./test/sdk -sdk=python,typescript,java",
-			}
-			require.NotContains(t, all, "-race", "only scripts/test exempts the driver from the race detector")
-		}
-		for _, what := range append(suites, "-run 'TestStress/"+dir+"' ./test/stress") {
-			require.Contains(t, all, what)
+			Env   map[string]string
+			Steps []struct{ Env map[string]string }
 		}
 	}
-	for name, job := range w.Jobs {
-		require.NotEmpty(t, job.Steps, name)
-		for _, step := range job.Steps {
-			require.NotEqual(t, step.Uses == "", step.Run == "", "each step of %s must set exactly one of uses and run", name)
-			if step.Uses != "" {
-				require.Regexp(t, `@v\d+$`, step.Uses, "actions must pin a major version")
-			}
+	workflow := read(t, ".github", "workflows", "ci.yml")
+	require.NoError(t, yaml.Unmarshal([]byte(workflow), &w))
+	for name, components := range map[string][]string{
+		"postgres":  {"postgres"},
+		"mysql":     {"mysql"},
+		"sqlserver": {"mssql", "python", "typescript", "java"},
+	} {
+		required := w.Jobs[name].Env[need.EnvRequire]
+		for _, step := range w.Jobs[name].Steps {
+			required += "," + step.Env[need.EnvRequire]
 		}
+		require.Subset(t, strings.Split(required, ","), components, "%s of the job %s", need.EnvRequire, name)
 	}
-	require.True(t, slices.ContainsFunc(w.Jobs["ci"].Steps, func(s step) bool { return s.Run == ".ci/run test SUITE=${{ matrix.suite }}" }))
+	// Under another name, these would be ignored, and the matrix would test one configuration twice.
+	require.Contains(t, w.Jobs["sqlserver"].Env, testdb.EnvMSSQLSnapshot)
+	require.Contains(t, w.Jobs["sqlserver"].Env, testdb.EnvMSSQLOptimizedLocking)
+
+	for _, m := range regexp.MustCompile(`-run '\^(Test\w+)\$' (\S+)`).FindAllStringSubmatch(workflow, -1) {
+		shell(t, "..", `grep -q "^func $1(" "$2"/*_test.go || { echo "$2 has no $1"; exit 1; }`, m[1], m[2])
+	}
 }

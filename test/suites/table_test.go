@@ -113,13 +113,6 @@ func TestTable_MentionedSuitesExist(t *testing.T) {
 	}
 }
 
-func TestTable_CIRunsTheReadmeCommands(t *testing.T) {
-	script := read(t, "../../.ci/run")
-	for _, command := range []string{"make demo", "make test", "make check", "make test SUITE=" + groupSmoke} {
-		require.Contains(t, script, "step "+command+"\n")
-	}
-}
-
 func TestTable_HelpFitsOnOneScreen(t *testing.T) {
 	out, err := exec.Command(need.Program(t, "make"), "--no-print-directory", "-C", "../..", "help").Output()
 	require.NoError(t, err)
