@@ -20,7 +20,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 	}
 	defer func() { _ = s.Close() }()
 	d := &doctor.Database{
-		Query: s.query, Schema: s.expected, CompletedFilter: "AND finish_time > '-infinity'", IncomingSeq: "seq",
+		Query: s.query, Schema: s.expected, FinishFilter: "AND finish_time > '-infinity'", IncomingSeq: "seq",
 		UnixTime: "extract(epoch FROM now())::bigint", Age: "extract(epoch FROM now() - %s)", Seconds: "(%s_us / 1000000)",
 	}
 	var faults doctor.Startup

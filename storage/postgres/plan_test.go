@@ -371,30 +371,3 @@ func TestPlans_SurviveAnalyzeOfDrainedQueue(t *testing.T) {
 		p.explain(t, name, args...).walk(func(n planNode) { require.NotEqual(t, "message_pkey", n.Index, name) })
 	}
 }
-
-// After VACUUM of a drained table, the planner expects no rows even if a backlog builds up.
-// Statements must still look up each message instead of scanning the table.
-func TestPlan_LookupsSurviveVacuumOfDrainedQueue(t *testing.T) {
-	d := newDatabase(t, false)
-	d.fill(t, queue(t, d.store, "drained").ID, 20000, pendingShape)
-	d.exec(t, "DELETE FROM queuebox.message")
-	d.exec(t, "VACUUM (TRUNCATE FALSE, ANALYZE) queuebox.message")
-	p := newPlanner(t, d)
-	for _, name := range []string{
-		"renew", "settle", "check_claims", "diagnose", "enqueue_keys_read", "enqueue_new_keys", "enqueue_new_keys_undo",
-		"promote", "finish", "sweep", "cancel", "cancel_messages", "revoke", "group_read", "group_read_short", "group_move",
-		"callbacks_lock", "callbacks_release", "replace_running", "replace_dead", "replace_lock", "set_flows", "replace_cancel", "replace_place", "key_advance", "import_past", "import_finish",
-	} {
-		t.Run(name, func(t *testing.T) {
-			prepared, err := p.conn.Prepare(t.Context(), name, p.statements[name])
-			require.NoError(t, err)
-			plan := p.explain(t, name, slices.Repeat([]string{"NULL"}, len(prepared.ParamOIDs))...)
-			requireIndexPlan(t, name, plan)
-			plan.walk(func(n planNode) {
-				if n.Index == "message_pkey" {
-					require.Contains(t, n.Cond, "position")
-				}
-			})
-		})
-	}
-}

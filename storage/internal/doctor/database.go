@@ -28,9 +28,9 @@ type Database struct {
 	// to seconds, such as "(%s_us / 1000000)". Its %s stands for the column name without a unit
 	// suffix, such as completed_retention.
 	Seconds string
-	// CompletedFilter is the condition that a query must include to use the completed_finish index:
-	// "AND" followed by the index's predicate. It is empty if the index is not partial.
-	CompletedFilter string
+	// FinishFilter is the condition that a query must include to use the indexes on finish_time:
+	// "AND" followed by their predicate. It is empty if they are not partial.
+	FinishFilter string
 	// IncomingSeq is the column that numbers the rows of the incoming table. The default is id.
 	IncomingSeq string
 	// SkipLocked is the table hint, if one is needed, with which a read neither waits for uncommitted
@@ -147,7 +147,7 @@ func (d *Database) CheckMaintenance(ctx context.Context) ([]storage.Finding, err
 			"messages from client transactions that were refused", `run "queuebox-server refused list", then "refused retry" or "refused discard"`)},
 		rowCheck{"message", "state = 0 AND " + d.age("expire_time") + " > 3600 AND " + d.age("create_time") + " > 3600", Warning(
 			"messages still pending an hour after they expired", MaintenanceRemedy)},
-		rowCheck{"queue", overdue("completed", d.CompletedFilter) + " OR " + overdue("dead", "AND f.state = 4"), Warning(
+		rowCheck{"queue", overdue("completed", d.FinishFilter) + " OR " + overdue("dead", "AND f.state = 4 "+d.FinishFilter), Warning(
 			"queues with messages an hour past their retention period", MaintenanceRemedy)},
 	)
 	return append(found, more...), err

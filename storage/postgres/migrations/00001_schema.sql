@@ -302,8 +302,8 @@ CREATE TABLE queuebox.dead (
     payload          bytea,
     CONSTRAINT dead_pkey PRIMARY KEY (queue_id, position)
 );
--- Lets retention delete the oldest rows first.
-CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time);
+-- Lets retention delete the oldest rows first. See completed_finish for the predicate.
+CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time) WHERE finish_time > '-infinity';
 -- The dead letters that a newer version of their key supersedes (DB5).
 CREATE INDEX dead_replaceable ON queuebox.dead (queue_id, ordering_key, position)
     WHERE state = {{state.dead}} AND strpos(flow, '"replace_pending":') > 0;
@@ -464,7 +464,8 @@ CREATE TABLE queuebox.shared_record (
     body        bytea NOT NULL,
     PRIMARY KEY (kind, name)
 );
-CREATE INDEX shared_record_written ON queuebox.shared_record (kind, write_time);
+-- See completed_finish for the predicate.
+CREATE INDEX shared_record_written ON queuebox.shared_record (kind, write_time) WHERE write_time > '-infinity';
 
 -- The SQL interface for client transactions (E12); see docs/reference/sql.md. The documented
 -- functions run with their owner's privileges and a fixed search_path, so a client needs only

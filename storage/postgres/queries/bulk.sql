@@ -53,13 +53,17 @@ WITH keys AS MATERIALIZED (
     SELECT {{locked_key_ids}} AS ids
 ),
 unchanged AS MATERIALIZED (
-    SELECT a.queue_id, a.position, a.payload_bytes
+    SELECT a.*
     FROM {{seen_finished}}
-    JOIN queuebox.dead a ON {{finished_as_seen}} AND a.state = {{state.dead}} AND ({{is_superseded "a"}}) IS NOT TRUE
-    WHERE a.ordering_key IS NULL
-       OR (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = a.queue_id AND k.name = a.ordering_key)
-           = ANY ((SELECT k.ids FROM keys k)::bigint[])
-    FOR UPDATE OF a SKIP LOCKED
+    CROSS JOIN LATERAL (
+        SELECT a.queue_id, a.position, a.payload_bytes
+        FROM queuebox.dead a
+        WHERE {{finished_as_seen}} AND a.state = {{state.dead}} AND ({{is_superseded "a"}}) IS NOT TRUE
+          AND (a.ordering_key IS NULL
+            OR (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = a.queue_id AND k.name = a.ordering_key)
+                = ANY ((SELECT k.ids FROM keys k)::bigint[]))
+        FOR UPDATE SKIP LOCKED
+    ) a
 ),
 {{fit_bytes}},
 timed AS MATERIALIZED (
@@ -71,7 +75,7 @@ timed AS MATERIALIZED (
 ),
 removed AS (
     DELETE FROM queuebox.dead d USING timed t
-    WHERE d.queue_id = t.queue_id AND d.position = t.position
+    WHERE {{join_position "d" "t"}}
     RETURNING t.now, t.ready_time AS due, t.after_batch,
         d.ordering_key IS NOT NULL OR t.after_batch IS NOT NULL AS parked, d.*
 ),
@@ -148,7 +152,7 @@ updated AS (
         stage = CASE WHEN m.stage = {{stage.parked}} THEN {{stage.parked}}
             ELSE {{pending_stage "m" ":ready_time > clock.now"}} END
     FROM locked l, clock
-    WHERE m.queue_id = l.queue_id AND m.position = l.position
+    WHERE {{join_message "l"}}
     RETURNING l.stage AS old_stage, {{moved_columns}}
 )
 SELECT clock.now, ARRAY(SELECT m.position FROM updated m) AS changed,
@@ -165,7 +169,7 @@ FROM clock
 keys AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position
     FROM locked l
-    JOIN queuebox.idempotency_key k ON k.queue_id = l.queue_id AND k.key = l.idempotency_key AND k.position = l.position
+    JOIN queuebox.idempotency_key k ON {{join_position "k" "l"}} AND k.key = l.idempotency_key
     FOR UPDATE OF k SKIP LOCKED
 ),
 deletable AS MATERIALIZED (
@@ -177,11 +181,11 @@ deletable AS MATERIALIZED (
 ),
 freed AS (
     DELETE FROM queuebox.idempotency_key k USING keys
-    WHERE k.queue_id = keys.queue_id AND k.key = keys.key
+    WHERE k.queue_id = ANY (ARRAY[keys.queue_id]) AND k.key = keys.key
 ),
 history AS (
     DELETE FROM queuebox.settlement s USING deletable g
-    WHERE s.queue_id = g.queue_id AND s.position = g.position
+    WHERE {{join_position "s" "g"}}
 ),
 
 -- name: purge_pending
@@ -192,7 +196,7 @@ WITH {{lock_live}},
 {{delete_dependents}}
 deleted AS (
     DELETE FROM queuebox.message m USING deletable g
-    WHERE m.queue_id = g.queue_id AND m.position = g.position
+    WHERE {{join_message "g"}}
     RETURNING m.position, m.payload IS NULL AS large, m.queue_id, m.group_key, m.flow, m.stage
 ),
 {{delete_large}}
@@ -231,21 +235,25 @@ WITH locked_keys AS MATERIALIZED (
     SELECT {{locked_key_ids}} AS ids
 ),
 unchanged AS MATERIALIZED (
-    SELECT a.queue_id, a.position, a.payload_bytes, a.idempotency_key
+    SELECT a.*
     FROM {{seen_finished}}
-    JOIN queuebox.dead a ON {{finished_as_seen}} AND a.state = :state::smallint
-    WHERE a.ordering_key IS NULL
-       OR (SELECT k.blocked_by = a.position
-           AND NOT coalesce(k.key_id = ANY ((SELECT m.ids FROM locked_keys m)::bigint[]), false)
-           FROM queuebox.ordering_key k
-           WHERE k.queue_id = a.queue_id AND k.name = a.ordering_key) IS NOT TRUE
-    FOR UPDATE OF a SKIP LOCKED
+    CROSS JOIN LATERAL (
+        SELECT a.queue_id, a.position, a.payload_bytes, a.idempotency_key
+        FROM queuebox.dead a
+        WHERE {{finished_as_seen}} AND a.state = :state::smallint
+          AND (a.ordering_key IS NULL
+            OR (SELECT k.blocked_by = a.position
+                AND NOT coalesce(k.key_id = ANY ((SELECT m.ids FROM locked_keys m)::bigint[]), false)
+                FROM queuebox.ordering_key k
+                WHERE k.queue_id = a.queue_id AND k.name = a.ordering_key) IS NOT TRUE)
+        FOR UPDATE SKIP LOCKED
+    ) a
 ),
 {{fit_bytes}},
 {{delete_dependents}}
 deleted AS (
     DELETE FROM queuebox.dead d USING deletable g
-    WHERE d.queue_id = g.queue_id AND d.position = g.position
+    WHERE {{join_position "d" "g"}}
     RETURNING d.position, d.payload IS NULL AS large, d.queue_id, d.flow, d.state
 ),
 {{delete_large}}

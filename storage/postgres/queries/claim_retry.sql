@@ -4,8 +4,9 @@
 -- Finds earlier claim calls on queue :queue_id that used any of the :claim_ids (C14).
 -- Index: claim_call_pkey.
 SELECT c.claim_id, c.worker_id
-FROM queuebox.claim_call c
-WHERE c.queue_id = :queue_id AND c.claim_id = ANY (:claim_ids::uuid[])
+FROM unnest(:claim_ids::uuid[]) AS u (claim_id) CROSS JOIN LATERAL (
+    SELECT c.claim_id, c.worker_id FROM queuebox.claim_call c WHERE c.queue_id = :queue_id AND c.claim_id = u.claim_id LIMIT 1
+) c
 
 -- name: claim_replayed
 -- Locks a claim_call row. If one of its claims is still held, marks the row as replayed, after which
@@ -13,7 +14,7 @@ WHERE c.queue_id = :queue_id AND c.claim_id = ANY (:claim_ids::uuid[])
 -- Indexes: claim_call_pkey, message_pkey.
 UPDATE queuebox.claim_call c SET replayed = c.replayed OR EXISTS (
     SELECT FROM unnest(c.positions, c.tokens) AS held (position, token)
-    JOIN queuebox.message m ON {{still_held}})
+    JOIN {{held_message}} ON {{still_held}})
 WHERE c.queue_id = :queue_id AND c.claim_id = :claim_id AND c.worker_id = :worker_id
 RETURNING clock_timestamp()
 
@@ -27,13 +28,16 @@ SELECT m.token, m.worker_id, m.position, m.idempotency_key, {{payload_of "m"}} A
     {{key_name "m"}} AS ordering_key, m.group_key, m.claim_time, m.checkpoint_data, m.limit_base IS NOT NULL AS inherits_limit
 FROM queuebox.claim_call c
 CROSS JOIN LATERAL unnest(c.positions, c.tokens) WITH ORDINALITY AS held (position, token, ord)
-JOIN queuebox.message m ON {{still_held}}
+JOIN {{held_message}} ON {{still_held}}
 WHERE c.queue_id = :queue_id AND c.claim_id = :claim_id
 ORDER BY held.ord
 
+-- part: held_message
+-- The message m at the position "held" of claim call c.
+LATERAL (SELECT m.* FROM queuebox.message m WHERE m.queue_id = c.queue_id AND m.position = held.position LIMIT 1) m
+
 -- part: still_held
-m.queue_id = c.queue_id AND m.position = held.position
-    AND CASE WHEN m.token = held.token THEN m.state = {{state.processing}} AND m.lease_end > clock_timestamp() ELSE false END
+CASE WHEN m.token = held.token THEN m.state = {{state.processing}} AND m.lease_end > clock_timestamp() ELSE false END
 
 -- name: unclaim
 -- Undoes claims (:positions, :tokens) on queue :queue_id that never reached their worker (C15). The
@@ -55,10 +59,13 @@ WITH request AS MATERIALIZED (
 locked AS MATERIALIZED (
     SELECT m.queue_id, m.position
     FROM unnest(:positions::bigint[], :tokens::uuid[]) AS u (position, token)
-    JOIN queuebox.message m ON m.queue_id = :queue_id AND m.position = u.position
-        AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
+    CROSS JOIN LATERAL (
+        SELECT m.queue_id, m.position FROM queuebox.message m
+        WHERE m.queue_id = :queue_id AND m.position = u.position
+          AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
+        FOR UPDATE NOWAIT
+    ) m
     WHERE NOT EXISTS (SELECT FROM request r WHERE r.replayed)
-    FOR UPDATE OF m NOWAIT
 ),
 released AS (
     UPDATE queuebox.message m
@@ -66,7 +73,7 @@ released AS (
         ready_time = clock_timestamp(), attempt = m.attempt - 1,
         token = NULL, lease_end = NULL, claim_time = NULL, lease_ms = NULL
     FROM locked l
-    WHERE m.queue_id = l.queue_id AND m.position = l.position
+    WHERE {{join_message "l"}}
     RETURNING m.replaced, {{moved_columns}}
 ),
 forgotten AS (
@@ -88,7 +95,7 @@ WITH old AS MATERIALIZED (
       AND NOT EXISTS (
         SELECT 1
         FROM unnest(c.positions, c.tokens) AS held (position, token)
-        JOIN queuebox.message m ON m.queue_id = c.queue_id AND m.position = held.position
+        CROSS JOIN {{held_message}}
         WHERE m.token = held.token AND m.state IN ({{state.processing}}, {{state.settling}})
       )
     ORDER BY c.claim_time
@@ -114,10 +121,10 @@ SELECT count(*) >= :limit::bigint AS more, coalesce(max(d.claim_time), :from::ti
 
 -- part: refund table
 WITH locked AS MATERIALIZED (
-    SELECT l.position, u.token
+    SELECT l.queue_id, l.position, u.token
     FROM unnest(:positions::bigint[], :tokens::uuid[]) AS u (position, token)
     CROSS JOIN LATERAL (
-        SELECT m.position FROM queuebox.{{$table}} m
+        SELECT m.queue_id, m.position FROM queuebox.{{$table}} m
         WHERE m.queue_id = :queue_id::bigint AND m.position = u.position AND u.token IN ({{expired_tokens}})
         FOR UPDATE NOWAIT
     ) l
@@ -129,7 +136,7 @@ SET attempt = m.attempt - 1, attempt_history = (
     SELECT jsonb_agg(h.entry ORDER BY h.n) FROM jsonb_array_elements(m.attempt_history) WITH ORDINALITY AS h (entry, n)
     WHERE CAST(h.entry ->> 6 AS uuid) IS DISTINCT FROM l.token)
 FROM locked l
-WHERE m.queue_id = :queue_id AND m.position = l.position
+WHERE {{join_message "l"}}
 
 -- name: running_writers
 -- Returns the transactions that are writing to the message table or committing such a write, and
@@ -151,9 +158,10 @@ FROM (
     SELECT m.position, m.create_time, m.token, m.attempt_history FROM queuebox.message m
     WHERE m.queue_id = :queue_id::bigint AND m.attempt > 0
     UNION ALL
-    SELECT d.position, d.create_time, d.token, d.attempt_history FROM queuebox.dead d
-    WHERE d.queue_id = :queue_id AND d.state = {{state.dead}}
+    (SELECT d.position, d.create_time, d.token, d.attempt_history FROM queuebox.dead d
+    WHERE d.queue_id = :queue_id AND d.state = {{state.dead}} AND d.finish_time > '-infinity'
       AND d.finish_time > statement_timestamp() - :elapsed_us::bigint * interval '1 microsecond' - interval '1 hour'
+    ORDER BY d.finish_time)
 ) m
 CROSS JOIN LATERAL (SELECT m.token UNION {{expired_tokens}}) AS t (token)
 WHERE t.token = ANY (:tokens)

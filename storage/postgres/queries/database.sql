@@ -83,9 +83,18 @@ WHERE n.nspname = 'queuebox' AND c.relname = ANY (:tables::text[])
       OR CASE WHEN current_setting('server_version_num')::integer >= 170000
           THEN has_table_privilege(c.oid, 'MAINTAIN') ELSE false END)
 
+-- part: join_position table row
+-- Joins the table whose alias is the first argument to a row, by queue id and position.
+-- After VACUUM of a drained table, the planner expects no rows until the next ANALYZE. With a plain
+-- equality on the key's first column, it would then scan the whole index. Writing that condition
+-- with ANY forces one index lookup per row, so every join by primary key has this form. It needs the
+-- whole key to come from one row; otherwise, use a LATERAL subquery with LIMIT or FOR UPDATE.
+{{$table}}.queue_id = ANY (ARRAY[{{$row}}.queue_id]) AND {{$table}}.position = {{$row}}.position
+
 -- part: join_message row
 -- Joins message m by primary key to the row whose alias is the argument.
--- After VACUUM of a drained table, the planner expects no rows until the next ANALYZE. With a plain
--- equality on queue_id, it would then scan the whole index. Writing the condition with ANY
--- forces one index lookup per row.
-m.queue_id = ANY (ARRAY[{{$row}}.queue_id]) AND m.position = {{$row}}.position
+{{join_position "m" $row}}
+
+-- part: join_xid table row
+-- Like join_position, for the tables incoming and marked.
+{{$table}}.xid = ANY (ARRAY[{{$row}}.xid::xid8]) AND {{$table}}.seq = {{$row}}.seq

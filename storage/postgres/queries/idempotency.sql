@@ -140,6 +140,7 @@ LEFT JOIN LATERAL (
     FROM queuebox.dead d JOIN queuebox.queue q ON q.queue_id = d.queue_id
     WHERE d.queue_id = h.queue_id AND d.position = h.position
       AND {{dead_is_retained}}
+    LIMIT 1
 ) dead_row ON true
 
 -- name: enqueue_keys_reassign
@@ -150,4 +151,4 @@ UPDATE queuebox.idempotency_key k
 SET position = u.position, content_hash = u.content_hash, create_time = clock_timestamp()
 FROM unnest(:queue_ids::bigint[], :keys::text[], :positions::bigint[], :hashes::bytea[])
     AS u (queue_id, key, position, content_hash)
-WHERE k.queue_id = u.queue_id AND k.key = u.key COLLATE "C"
+WHERE k.queue_id = ANY (ARRAY[u.queue_id]) AND k.key = u.key COLLATE "C"

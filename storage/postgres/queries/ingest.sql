@@ -142,7 +142,7 @@ GROUP BY i.queue ORDER BY i.queue LIMIT :limit::bigint
 
 -- part: listed_rows
 -- The rows (:xids, :seqs) that a statement changes.
-unnest(:xids::text[], :seqs::bigint[]) AS u (xid, seq) WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
+unnest(:xids::text[], :seqs::bigint[]) AS u (xid, seq) WHERE {{join_xid "i" "u"}}
 
 -- name: incoming_refuse
 -- Marks waiting rows as refused with :reason, and counts them. If :if_missing is true, it does so
@@ -213,7 +213,7 @@ SELECT u.ord, {{content_hash}} AS content_hash, i.flow,
         SELECT q.group_in_flight > 0 OR q.group_rate > 0 OR q.group_overrides -> '' IS NOT NULL
         FROM queuebox.queue q WHERE q.name = i.queue) AS default_group
 FROM unnest(:xids::text[], :seqs::bigint[]) WITH ORDINALITY AS u (xid, seq, ord)
-JOIN queuebox.incoming i ON i.xid = u.xid::xid8 AND i.seq = u.seq AND i.refusal IS NULL
+JOIN queuebox.incoming i ON {{join_xid "i" "u"}} AND i.refusal IS NULL
 CROSS JOIN LATERAL (
     SELECT int8send(count(*)) || coalesce(string_agg(
         int8send(octet_length(e.key)::bigint) || convert_to(e.key, 'UTF8')
@@ -251,7 +251,7 @@ deleted AS (
     USING unnest(:xids::text[], :seqs::bigint[], :positions::bigint[], :dispositions::smallint[], :queue_ids::bigint[],
             :flows::text[], :groups::text[], :after_batches::text[])
         AS u (xid, seq, position, disposition, queue_id, flow, group_key, after_batch)
-    WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
+    WHERE {{join_xid "i" "u"}}
     RETURNING i.priority, i.max_attempts, i.wire_bytes, i.delay_us, i.available_time, i.expire_time, i.create_time,
         i.content_type, i.ordering_key, i.idempotency_key, i.attributes, i.metadata,
         CASE WHEN u.disposition = 4 THEN ''::bytea ELSE i.payload END AS payload,
@@ -358,7 +358,7 @@ LIMIT :limit::bigint
 -- Index: marked_pkey.
 SELECT k.xid::text, k.seq, k.queue_id, k.position
 FROM unnest(:xids::text[], :seqs::bigint[]) AS u (xid, seq)
-JOIN queuebox.marked k ON k.xid = u.xid::xid8 AND k.seq = u.seq
+JOIN queuebox.marked k ON {{join_xid "k" "u"}}
 FOR UPDATE OF k SKIP LOCKED
 
 -- name: finish
@@ -447,7 +447,7 @@ history AS (
 ),
 cleared AS (
     DELETE FROM queuebox.marked k USING taken t
-    WHERE k.xid = t.xid::xid8 AND k.seq = t.seq
+    WHERE {{join_xid "k" "t"}}
       AND (EXISTS (SELECT 1 FROM locked l WHERE l.queue_id = t.queue_id AND l.position = t.position)
         OR (SELECT m.position FROM queuebox.message m WHERE m.queue_id = t.queue_id AND m.position = t.position) IS NULL)
     RETURNING 1

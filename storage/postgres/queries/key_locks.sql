@@ -112,7 +112,7 @@ WITH requested AS MATERIALIZED (
 INSERT INTO queuebox.ordering_key (queue_id, name)
 SELECT n.queue_id, n.name
 FROM requested n
-WHERE NOT EXISTS (SELECT 1 FROM queuebox.ordering_key k WHERE k.queue_id = n.queue_id AND k.name = n.name LIMIT 1)
+WHERE (SELECT true FROM queuebox.ordering_key k WHERE k.queue_id = n.queue_id AND k.name = n.name) IS NULL
 ORDER BY n.queue_id, n.name
 ON CONFLICT (queue_id, name) DO NOTHING
 

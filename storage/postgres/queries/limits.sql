@@ -48,8 +48,11 @@ filled AS (
     SELECT :queue_id, coalesce(u.rate, 0), coalesce(u.full_ns, 0), u.first_seq, coalesce(u.listed, 0) + f.n, f.positions
     FROM (
         SELECT count(*) AS n, array_agg(m.position) AS positions
-        FROM due d JOIN queuebox.message m ON m.queue_id = d.queue_id AND m.stage = {{stage.ready}}
-        WHERE m.state IN ({{state.processing}}, {{state.settling}})
+        FROM due d CROSS JOIN LATERAL (
+            SELECT m.position FROM queuebox.message m
+            WHERE m.queue_id = d.queue_id AND m.stage = {{stage.ready}} AND m.state IN ({{state.processing}}, {{state.settling}})
+            ORDER BY m.priority DESC
+        ) m
     ) f
     LEFT JOIN ({{latest_usage}}) u ON true
     WHERE f.n > 0

@@ -76,7 +76,7 @@ FROM (
       AND (:statuses::integer >> {{status.completed}}) & 1 = 1
 {{- else}}
       AND (SELECT true FROM unnest(:dead_states::smallint[]) AS w (state) CROSS JOIN LATERAL (
-          SELECT 1 FROM queuebox.dead x WHERE x.queue_id = :queue_id::bigint AND x.state = w.state
+          SELECT 1 FROM queuebox.dead x WHERE x.queue_id = :queue_id::bigint AND x.state = w.state AND x.finish_time > '-infinity'
           ORDER BY x.finish_time DESC LIMIT 1
       ) newest LIMIT 1)
 {{- end}}

@@ -32,9 +32,10 @@ CASE WHEN {{$key}}.blocked_by IS NULL THEN false ELSE coalesce(
     false) END
 
 -- part: key_is_used
--- True if key k has a live message or is blocked.
-EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{is_head "m"}})
-    OR EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}})
+-- True if key k has a live message or is blocked. PostgreSQL 18 can evaluate EXISTS under OR by
+-- reading all messages.
+(SELECT true FROM queuebox.message m WHERE m.key_id = k.key_id AND {{is_head "m"}} LIMIT 1) IS NOT NULL
+    OR (SELECT true FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}} LIMIT 1) IS NOT NULL
     OR {{key_is_blocked "k"}}
 
 -- part: block_keys is_dead

@@ -90,7 +90,7 @@ SELECT pg_advisory_xact_lock(74207420, :lock::integer)
 WITH checked AS MATERIALIZED (
     SELECT :force::boolean OR NOT (
         EXISTS (SELECT 1 FROM queuebox.message m WHERE m.queue_id = :queue_id::bigint)
-        OR EXISTS (SELECT 1 FROM queuebox.dead d WHERE d.queue_id = :queue_id AND d.state = {{state.dead}})
+        OR EXISTS (SELECT 1 FROM queuebox.dead d WHERE d.queue_id = :queue_id AND d.state = {{state.dead}} AND d.finish_time > '-infinity')
         OR EXISTS (SELECT 1 FROM queuebox.incoming i WHERE i.queue = :name::text AND i.seq > 0 AND i.refusal IS NULL)
         OR EXISTS (SELECT 1 FROM queuebox.incoming i WHERE i.queue = :name::text AND i.refusal IS NOT NULL)) AS allowed
 ),

@@ -49,5 +49,6 @@ WHERE r.kind = :kind::text AND r.name > :after::text AND r.name < :before::text
 -- name: record_versions
 -- Returns the versions of the records written at :since or later.
 -- Index: shared_record_written.
-SELECT r.name, r.version FROM queuebox.shared_record r WHERE r.kind = :kind::text AND r.write_time >= :since::timestamptz
+SELECT r.name, r.version FROM queuebox.shared_record r
+WHERE r.kind = :kind::text AND r.write_time > '-infinity' AND r.write_time >= :since::timestamptz
 ORDER BY r.write_time

@@ -14,9 +14,8 @@ CASE m.state WHEN {{state.pending}} THEN true
             ELSE m.outcome = {{outcome.retried}} OR (m.outcome = {{outcome.dead}} AND {{is_debounced "m"}}) END
 
 -- part: dead_at queue position
--- The clauses that select one dead message d. With an equality the planner would ignore the order,
--- and might choose dead_finish for a table that it believes to be empty.
-FROM queuebox.dead d WHERE d.queue_id = {{$queue}} AND d.position BETWEEN {{$position}} AND {{$position}} ORDER BY d.position
+-- The clauses that select one dead message d.
+FROM queuebox.dead d WHERE d.queue_id = {{$queue}} AND d.position = {{$position}}
 
 -- name: replace_lock
 -- Locks and returns what the newest versions of the locked ordering keys (:queue_ids, :names)
@@ -150,7 +149,7 @@ WHERE d.ctid = l.tid
 -- Index: incoming_pkey.
 UPDATE queuebox.incoming i SET flow = u.flow, refusal = NULL, xid = pg_current_xact_id()
 FROM unnest(:xids::text[], :seqs::bigint[], :flows::text[]) AS u (xid, seq, flow)
-WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
+WHERE {{join_xid "i" "u"}}
 
 -- name: replace_postpone
 -- Stores the :replacements that the locked keys (:queue_ids, :names) have yet to finish, and wakes

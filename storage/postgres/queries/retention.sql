@@ -22,11 +22,11 @@ FROM queuebox.settlement m
               - greatest(q.completed_retention_us, 600000000) * interval '1 microsecond'
 {{- else if eq $kind "dead" -}}
 FROM queuebox.dead m
-        WHERE m.queue_id = q.queue_id AND m.state = {{state.dead}} AND q.dead_retention_us > 0
+        WHERE m.queue_id = q.queue_id AND m.state = {{state.dead}} AND m.finish_time > '-infinity' AND q.dead_retention_us > 0
           AND m.finish_time <= statement_timestamp() - q.dead_retention_us * interval '1 microsecond'
 {{- else if eq $kind "cancelled" -}}
 FROM queuebox.dead m
-        WHERE m.queue_id = q.queue_id AND m.state = {{state.cancelled}}
+        WHERE m.queue_id = q.queue_id AND m.state = {{state.cancelled}} AND m.finish_time > '-infinity'
           AND m.finish_time <= statement_timestamp() - q.completed_retention_us * interval '1 microsecond'
 {{- else -}}
 FROM queuebox.completed m

@@ -313,4 +313,5 @@ LEFT JOIN LATERAL (
     WHERE d.queue_id = u.queue_id AND d.position = u.position
       AND CASE WHEN d.state = {{state.cancelled}} THEN d.finish_time + q.completed_retention > clock_timestamp()
           ELSE q.dead_retention = interval '0' OR d.finish_time + q.dead_retention > clock_timestamp() END
+    LIMIT 1
 ) dead_row ON true

@@ -114,7 +114,8 @@ SELECT clock_timestamp() AS now,
     ) s) AS completed,
     (SELECT count(*) FROM (
         SELECT 1 FROM queuebox.dead d
-        WHERE d.queue_id = q.queue_id AND d.state = {{state.dead}} AND d.finish_time > {{dead_cutoff}}
+        WHERE d.queue_id = q.queue_id AND d.state = {{state.dead}} AND d.finish_time > '-infinity'
+          AND d.finish_time > {{dead_cutoff}}
         ORDER BY d.finish_time LIMIT :dead_limit::bigint
     ) s) AS dead,
     waiting.*
