@@ -47,6 +47,7 @@ func (q *queue) stop() {
 	q.running = false
 	q.scanWanted = false
 	q.unscannedOnly = false
+	q.lookupAt = time.Time{}
 	q.stopped = q.d.cfg.Now()
 	q.offer.end(false)
 	q.offer = nil
@@ -99,6 +100,9 @@ func (q *queue) next(now time.Time) (Cause, time.Duration) {
 		if !t.IsZero() && t.Before(at) {
 			at, cause = t, CauseTimer
 		}
+	}
+	if !q.lookupAt.IsZero() && q.lookupAt.Before(at) {
+		at, cause = q.lookupAt, CauseCall
 	}
 	return cause, at.Sub(now)
 }
@@ -268,6 +272,7 @@ func (q *queue) clearScanRequest() {
 	q.scanWanted = false
 	q.unscannedOnly = false
 	q.watched = false
+	q.lookupAt = time.Time{}
 	q.pollAt = now.Add(q.pollDelay())
 }
 

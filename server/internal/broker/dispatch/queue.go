@@ -75,6 +75,7 @@ type queue struct {
 	due          time.Time // when the next delayed message becomes ready
 	retryAt      time.Time // when to scan again for a message that should be ready but was missed
 	pollAt       time.Time // next fallback poll
+	lookupAt     time.Time // latest time of the scan that looks up the waiters' claim ids
 	limitAt      time.Time // when the in-flight or rate limit may allow more claims
 	probeAt      time.Time // next search for messages that the cursors skipped
 	busyProbeAt  time.Time // earliest time to which noteActivity may bring probeAt forward
@@ -127,21 +128,35 @@ func (q *queue) register(w *waiter, waits bool) {
 	if w.req.ClaimID != (storage.ClaimID{}) {
 		q.ids[w.req.ClaimID]++
 	}
-	// A long poll needs no initial scan if the queue is known to be empty. A request with a claim
-	// id always needs one, because it may be retrying a request that already claimed messages.
 	running := q.running
 	if !running {
 		q.start()
 	}
-	if q.empty && waits && w.req.ClaimID == (storage.ClaimID{}) {
-		w.scanned = true
-	} else {
+	// A long poll needs no initial scan if the queue is known to be empty.
+	switch {
+	case !q.empty || !waits:
 		q.requestScan(CauseCall)
+	case w.req.ClaimID == (storage.ClaimID{}):
+		w.scanned = true
+	default:
+		q.scheduleLookup(w)
 	}
 	if !running {
 		q.d.work.begin()
 		go q.run()
 	}
+}
+
+// scheduleLookup limits how long w waits to join a scan. A request with a claim id needs one even on
+// an empty queue, because it may be retrying a request that already claimed messages (C14). Such a
+// replay must arrive early in its lease, and before w's deadline rules out a scan. q.mu must be held.
+func (q *queue) scheduleLookup(w *waiter) {
+	delay := min(q.d.cfg.PollInterval, w.lease/10, w.until.Sub(w.since)/2)
+	if longest := q.info.MaxAttemptDuration; longest > 0 {
+		delay = min(delay, longest/10) // it shortens the lease (R8)
+	}
+	q.lookupAt = earliest(q.lookupAt, w.since.Add(delay))
+	signal(q.signal)
 }
 
 // setInfo updates the queue's settings. A changed id means that the queue was re-created. setInfo

@@ -127,10 +127,65 @@ func TestWaiter_ReplayOnEmptyQueue(t *testing.T) {
 		c := <-begin(t.Context(), d, r)
 		position(t, c)
 		require.True(t, c.result.Replayed)
-		require.Zero(t, c.took)
+		require.LessOrEqual(t, c.took, d.cfg.PollInterval)
 		r.WorkerID = "other"
 		require.ErrorIs(t, (<-begin(t.Context(), d, r)).err, api.ErrClaimIDReused)
 	})
+}
+
+func TestWaiter_WorkerThatKeepsUpCostsOneScanPerMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const messages = 100
+		f := newFake()
+		d := start(t, f)
+		r := request(20 * time.Second)
+		r.Max = 10
+		r.WorkerID = "w"
+		for i := range messages {
+			r.ClaimID = storage.ClaimID{1, byte(i)}
+			waiting := begin(t.Context(), d, r)
+			time.Sleep(50 * time.Millisecond)
+			added := f.add(0)
+			d.Wake(1)
+			require.Equal(t, added, position(t, <-waiting))
+		}
+		require.LessOrEqual(t, f.scans(), messages*11/10)
+	})
+}
+
+// Rules: C14
+func TestWaiter_ReplayArrivesEarlyInItsLease(t *testing.T) {
+	const long = time.Minute
+	for name, c := range map[string]struct{ lease, maxAttempt, wait, deadline, within time.Duration }{
+		"long lease":     {lease: long, wait: long, deadline: long, within: time.Second},
+		"short lease":    {lease: time.Second, wait: long, deadline: long, within: 100 * time.Millisecond},
+		"short attempt":  {lease: long, maxAttempt: time.Second, wait: long, deadline: long, within: 100 * time.Millisecond},
+		"short wait":     {lease: long, wait: 50 * time.Millisecond, deadline: long, within: 50 * time.Millisecond},
+		"short deadline": {lease: long, wait: long, deadline: MinDeadline + 100*time.Millisecond, within: 50 * time.Millisecond},
+		"no wait":        {lease: long, deadline: long},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFake()
+				d := start(t, f)
+				f.add(0)
+				r := request(c.wait)
+				r.ClaimID, r.WorkerID = storage.ClaimID{1}, "w"
+				r.Queue.MaxAttemptDuration = c.maxAttempt
+				r.LeaseFor = func(storage.Queue) (time.Duration, error) { return c.lease, nil }
+				position(t, <-begin(t.Context(), d, r))
+				begin(t.Context(), d, request(long)) // finds the queue empty
+				synctest.Wait()
+
+				ctx, cancel := context.WithTimeout(t.Context(), c.deadline)
+				defer cancel()
+				retry := <-begin(ctx, d, r)
+				position(t, retry)
+				require.True(t, retry.result.Replayed)
+				require.LessOrEqual(t, retry.took, c.within)
+			})
+		})
+	}
 }
 
 // The first waiter has a byte limit and so cannot share a scan. A claim replay queued behind it
@@ -151,7 +206,7 @@ func TestWaiter_ReplayBehindByteLimitedCall(t *testing.T) {
 		synctest.Wait()
 		c := <-begin(t.Context(), d, r)
 		require.True(t, c.result.Replayed)
-		require.Zero(t, c.took)
+		require.LessOrEqual(t, c.took, d.cfg.PollInterval)
 	})
 }
 
