@@ -347,7 +347,7 @@ func profileStatements(b *testing.B, db *e2e.Database, do func()) []string {
 	require.NoError(b, err)
 	do()
 	return e2e.Rows(b, conn, `SELECT format('%s calls, %s ms, %s buffers: %s', calls, round(mean_exec_time::numeric, 2),
-		(shared_blks_hit + shared_blks_read) / calls, left(regexp_replace(query, '^WITH restored AS \([^)]*\),?|\s+', ' ', 'g'), 70))
+		(shared_blks_hit + shared_blks_read) / calls, left(regexp_replace(query, '\s+', ' ', 'g'), 70))
 		FROM pg_stat_statements WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND query NOT ILIKE '%pg_stat%' AND calls > 0 ORDER BY total_exec_time DESC LIMIT 8`)
 }

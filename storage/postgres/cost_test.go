@@ -41,6 +41,18 @@ func (c counter) measure(t *testing.T, f func()) (statements int, wal int) {
 	return statements, wal
 }
 
+func TestCost_StatementsShowTheirNames(t *testing.T) {
+	d := newDatabase(t, false)
+	q := queue(t, d.store, "names")
+	newCounter(t, d).measure(t, func() {
+		enqueue(t, d.store, q.ID, 1)
+		settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
+	})
+	names := d.lines(t, `SELECT coalesce(substring(left(query, 60) FROM '/\* queuebox (\w+) \*/'), '')
+		FROM pg_stat_statements s JOIN pg_database b ON b.oid = s.dbid WHERE b.datname = current_database()`)
+	require.Subset(t, names, []string{"enqueue_lock", "enqueue", "complete"})
+}
+
 // Without ordering or idempotency keys, an enqueue, claim, renewal or completion runs one
 // statement. A claim with a claim id runs two.
 func TestCost_StatementsPerOperation(t *testing.T) {

@@ -325,7 +325,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (*statements, error
 	guard := schema.Rewrite(restoreGuard)
 	for name, text := range rendered {
 		if !isClientStatement(name) {
-			text = guardWrite(text, guard)
+			text = withName(guardWrite(text, guard), name)
 		}
 		if testClock != "" {
 			text = clockCall.ReplaceAllString(text, testClock+".$1()")
@@ -337,6 +337,14 @@ func loadStatements(schema sqlfile.Schema, testClock string) (*statements, error
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	return all, nil
+}
+
+var firstKeyword = regexp.MustCompile(`^\W*\w+`)
+
+// withName adds a comment that identifies the statement in pg_stat_statements and pg_stat_activity.
+// It follows the first keyword, because pg_stat_statements drops a leading comment in PostgreSQL 18.
+func withName(sql, name string) string {
+	return firstKeyword.ReplaceAllString(sql, "$0 /* queuebox "+name+" */")
 }
 
 func isClientStatement(name string) bool { return strings.HasPrefix(name, "client/") }

@@ -80,7 +80,7 @@ func TestBatching_ReducesStatements(t *testing.T) {
 			require.False(t, t.Failed())
 			for query, calls := range what {
 				// An enqueue batch sends its queue lock together with its insert. Count them as one.
-				if strings.HasPrefix(query, "SELECT pg_advisory_xact_lock_shared($2, unnest") {
+				if strings.Contains(query, "/* queuebox enqueue_lock */") {
 					total -= calls
 				}
 			}

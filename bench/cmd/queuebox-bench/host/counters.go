@@ -49,7 +49,7 @@ func (c *Counters) Statements(ctx context.Context, database string) (text string
 		SELECT coalesce(string_agg(line, E'\n'), '') || E'\n' FROM (
 			SELECT format('%7s calls %7s ms %8s rows %9s buffers %7s WAL KiB  %s', calls, round(total_exec_time), rows,
 				shared_blks_hit + shared_blks_read, round(wal_bytes / 1024),
-				left(regexp_replace(query, '^WITH restored AS \([^)]*\),?|\s+', ' ', 'g'), 110)) AS line
+				left(regexp_replace(query, '\s+', ' ', 'g'), 110)) AS line
 			FROM pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid
 			WHERE d.datname = $1 ORDER BY total_exec_time DESC LIMIT 30) top`, database).Scan(&text)
 	if err != nil {
