@@ -95,14 +95,12 @@ func (q *queue) next(now time.Time) (Cause, time.Duration) {
 	if !due.IsZero() && due.Before(q.yieldUntil) {
 		due = due.Add(q.yield)
 	}
-	at, cause := q.pollAt, CausePoll
+	// A lookup counts as a poll, so that the interval also adapts to the messages that it finds.
+	at, cause := earliest(q.pollAt, q.lookupAt), CausePoll
 	for _, t := range []time.Time{due, q.retryAt, q.limitAt} {
 		if !t.IsZero() && t.Before(at) {
 			at, cause = t, CauseTimer
 		}
-	}
-	if !q.lookupAt.IsZero() && q.lookupAt.Before(at) {
-		at, cause = q.lookupAt, CauseCall
 	}
 	return cause, at.Sub(now)
 }
