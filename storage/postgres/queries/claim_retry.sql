@@ -161,6 +161,7 @@ FROM (
     (SELECT d.position, d.create_time, d.token, d.attempt_history FROM queuebox.dead d
     WHERE d.queue_id = :queue_id AND d.state = {{state.dead}} AND d.finish_time > '-infinity'
       AND d.finish_time > statement_timestamp() - :elapsed_us::bigint * interval '1 microsecond' - interval '1 hour'
+    -- The order selects dead_finish.
     ORDER BY d.finish_time)
 ) m
 CROSS JOIN LATERAL (SELECT m.token UNION {{expired_tokens}}) AS t (token)

@@ -51,6 +51,7 @@ filled AS (
         FROM due d CROSS JOIN LATERAL (
             SELECT m.position FROM queuebox.message m
             WHERE m.queue_id = d.queue_id AND m.stage = {{stage.ready}} AND m.state IN ({{state.processing}}, {{state.settling}})
+            -- The order selects message_ready.
             ORDER BY m.priority DESC
         ) m
     ) f
