@@ -55,8 +55,7 @@ func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 			d = decision.For(&panicError{text})
 			d.PlainError = false // a panic counts even during shutdown
 			d.Text = wireText(d.Text + errtext.PanicFrames())
-			r.logger.ErrorContext(ctx, "handler panicked", "message_id", h.message.ID, "attempt", h.message.Attempt,
-				"panic", text, "stack", string(debug.Stack()))
+			r.logger.ErrorContext(ctx, "handler panicked", h.logArgs("panic", text, "stack", string(debug.Stack()))...)
 		}
 		if timer.Stop() {
 			r.settle(settleCtx, h, &d)
@@ -94,7 +93,7 @@ func (r *run) routeFor(ctx context.Context, h *Handle) route {
 func (r *run) timeOut(ctx context.Context, h *Handle, timeout time.Duration) {
 	cause := fmt.Errorf("%w after %v", ErrHandlerTimeout, timeout)
 	r.logger.WarnContext(ctx, "handler timed out; it occupies a concurrency slot until it returns",
-		"message_id", h.message.ID, "attempt", h.message.Attempt, "timeout", timeout)
+		h.logArgs("timeout", timeout)...)
 	h.cancelHandler(cause)
 	var retry func()
 	retry = func() {
@@ -234,7 +233,7 @@ func unstorable(err error) bool {
 
 // logAttributes returns the slog key-value pairs to log for a failed attempt.
 func logAttributes(h *Handle, d *decision.Decision) []any {
-	attributes := []any{"message_id", h.message.ID, "attempt", h.message.Attempt}
+	attributes := h.logArgs()
 	if d.Code != ReasonCodeDecodeError { // a decoder's error may quote the payload
 		attributes = append(attributes, "error", d.Text)
 	}

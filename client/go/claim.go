@@ -180,7 +180,7 @@ func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o 
 		if !e.transient() && !e.busy() {
 			return nil, sent, e
 		}
-		c.logger.WarnContext(ctx, "claim failed; retrying", "queue", o.Queue, "error", e)
+		c.warnRetrying(ctx, "claim failed; retrying", o.Queue, e)
 		if err := c.sleep(ctx, pause.next(e.RetryDelay)); err != nil {
 			return nil, sent, err
 		}

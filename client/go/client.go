@@ -17,6 +17,7 @@ import (
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/private"
+	"github.com/queuebox/queuebox/client/go/internal/throttle"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -47,11 +48,11 @@ type Client struct {
 	closed   bool
 	renewers map[string]*renewer
 	tasks    sync.WaitGroup
-	// By queue, these maps hold what enqueues and Queue.Claim have declared, and when a message
-	// without a handler was last logged.
-	declarations    map[string]declaration
-	claimSettings   map[string]*QueueSettings
-	unhandledWarned map[string]time.Time
+	// By queue, these maps hold what enqueues and Queue.Claim have declared.
+	declarations  map[string]declaration
+	claimSettings map[string]*QueueSettings
+
+	warnings throttle.Log
 
 	// The running map has an entry for each message whose handler is running (K8). The entry's
 	// value is normally nil. If the message is delivered again meanwhile, the goroutine with the
@@ -126,9 +127,8 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		running:        make(map[runningKey]chan struct{}),
 		keysDisabled:   s.keysDisabled,
 
-		declarations:    make(map[string]declaration),
-		claimSettings:   make(map[string]*QueueSettings),
-		unhandledWarned: make(map[string]time.Time),
+		declarations:  make(map[string]declaration),
+		claimSettings: make(map[string]*QueueSettings),
 	}
 	c.privateAPI = private.New(clientAPI{c})
 	c.heartbeat = &heartbeat{client: c, renewers: c.allRenewers}

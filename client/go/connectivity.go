@@ -9,10 +9,17 @@ import (
 	"google.golang.org/grpc/connectivity"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+
+	"github.com/queuebox/queuebox/client/go/internal/throttle"
 )
 
-// unreachableLogInterval is the minimum time between warnings that the server is unreachable.
-const unreachableLogInterval = 30 * time.Second
+// warnRetrying logs a failed request, unless it has recently logged the same text. An outage fails
+// the requests of every queue and job, and each of their retries.
+func (c *Client) warnRetrying(ctx context.Context, text, queue string, err error) {
+	if c.warnings.Allow(text) {
+		c.logger.WarnContext(ctx, text, "queue", queue, "error", err)
+	}
+}
 
 // logConnectivity logs connection failures and recoveries until the client is closed. RPCs wait for
 // a connection instead of failing, so an outage would otherwise be silent.
@@ -25,14 +32,14 @@ func (c *Client) logConnectivity() {
 		done := context.CancelFunc(func() {})
 		switch state {
 		case connectivity.TransientFailure:
-			pause := unreachableLogInterval - now().Sub(last)
+			pause := throttle.Interval - now().Sub(last)
 			if last.IsZero() || pause <= 0 {
 				if cause := c.connectionFailure(); cause != "" {
 					c.logger.WarnContext(c.lifetime, "server unreachable; retrying", "target", c.address, "cause", cause)
 					logged = true
 					last = now()
 				}
-				pause = unreachableLogInterval
+				pause = throttle.Interval
 			}
 			next, done = context.WithTimeout(c.lifetime, pause)
 		case connectivity.Ready:

@@ -112,7 +112,9 @@ func (r *run) declare(ctx context.Context) error {
 	}
 	err := r.client.declarePersistently(ctx, r.config.Queue, r.settings, false, func(err error) {
 		r.setConnection(err)
-		r.logger.WarnContext(ctx, "queue declaration failed; retrying", "error", err)
+		if r.client.warnings.Allow("declare " + r.config.Queue) {
+			r.logger.WarnContext(ctx, "queue declaration failed; retrying", "error", err)
+		}
 	})
 	if ctx.Err() != nil {
 		return nil //nolint:nilerr // a worker that is told to stop has not failed
@@ -129,7 +131,7 @@ func (c *Client) declareForClaim(ctx context.Context, queue string, s *QueueSett
 		return nil
 	}
 	err := c.declarePersistently(ctx, queue, s, false, func(err error) {
-		c.logger.WarnContext(ctx, "queue declaration failed; retrying", "queue", queue, "error", err)
+		c.warnRetrying(ctx, "queue declaration failed; retrying", queue, err)
 	})
 	if err != nil {
 		return err

@@ -201,12 +201,22 @@ func (h *Handle) String() string {
 	return fmt.Sprintf("message %s of queue %q, attempt %d", h.message.ID, h.message.Queue, h.message.Attempt)
 }
 
+// logArgs returns the slog key-value pairs that identify the job, followed by more.
+func (h *Handle) logArgs(more ...any) []any {
+	attributes := []any{"message_id", h.message.ID, "attempt", h.message.Attempt}
+	if task := h.message.Task(); task != "" {
+		attributes = append(attributes, "task", task)
+	}
+	return append(attributes, more...)
+}
+
 // Context returns a context that is cancelled when work on the message should stop. It has no
 // deadline, because renewals keep extending the lease. context.Cause matches the first of these:
 //   - [ErrCancelled]: a producer or operator cancelled the message. The claim remains valid and must
 //     be settled, which works with this context too. Retry and Release then mark it cancelled.
 //   - [ErrClaimLost]: another worker may have the message.
 //   - [ErrAlreadySettled] or [ErrOutcomeUnknown]: a settlement succeeded or was not confirmed.
+//   - The error of a settlement's context, if that ended during the call.
 //   - [ErrClosed]: the client was closed.
 func (h *Handle) Context() context.Context { return h.workCtx }
 

@@ -67,7 +67,7 @@ func (q *Queue[T]) accept(ctx context.Context, h *Handle) *Job[T] {
 	defer func() {
 		if v := recover(); v != nil {
 			cause := &panicError{panicText(v)}
-			q.client.logger.ErrorContext(ctx, "decoder panicked", "queue", q.name, "message_id", h.message.ID, "error", cause)
+			q.client.logger.ErrorContext(ctx, "decoder panicked", h.logArgs("queue", q.name, "error", cause)...)
 			_, err := h.retry(ctx, "", cause.Error()+errtext.PanicFrames(), 0)
 			h.abandonAfter(ctx, err)
 		}
@@ -75,7 +75,7 @@ func (q *Queue[T]) accept(ctx context.Context, h *Handle) *Job[T] {
 	job, err := q.decode(h)
 	if err != nil {
 		// A decoder's error may quote the payload, so it is not logged.
-		q.client.logger.WarnContext(ctx, "cannot decode the payload; retrying the message", "queue", q.name, "message_id", job.ID)
+		q.client.logger.WarnContext(ctx, "cannot decode the payload; retrying the message", h.logArgs("queue", q.name)...)
 		_, err = h.retry(ctx, ReasonCodeDecodeError, errtext.Describe(err), 0)
 		h.abandonAfter(ctx, err)
 		return nil
@@ -86,7 +86,7 @@ func (q *Queue[T]) accept(ctx context.Context, h *Handle) *Job[T] {
 // abandonAfter lets the lease expire if a settlement has failed with err.
 func (h *Handle) abandonAfter(ctx context.Context, err error) {
 	if err != nil {
-		h.renewer.client.logger.ErrorContext(ctx, "settlement failed", "queue", h.message.Queue, "message_id", h.message.ID, "error", err)
+		h.renewer.client.logger.ErrorContext(ctx, "settlement failed", h.logArgs("queue", h.message.Queue, "error", err)...)
 		h.abandon(errAbandoned)
 	}
 }

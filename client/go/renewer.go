@@ -209,7 +209,7 @@ func (r *renewer) renew(batch []*Handle) {
 		err = fmt.Errorf("server returned %d results for %d renewals", len(results), len(batch))
 	}
 	if err != nil && r.client.lifetime.Err() == nil {
-		r.client.logger.Warn("renewal request failed; retrying", "queue", r.queue, "messages", len(batch), "error", fromRPC("renew", err))
+		r.client.warnRetrying(r.client.lifetime, "renewal failed; retrying", r.queue, fromRPC("renew", err))
 	}
 
 	r.mu.Lock()
@@ -269,7 +269,7 @@ func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent ti
 	case ReasonClaimLost, ReasonClaimSettled, ReasonMessageNotFound:
 		r.lose(h, e)
 	default:
-		r.client.logger.Warn("renewal failed; retrying", "queue", r.queue, "message_id", h.message.ID, "error", e)
+		r.client.warnRetrying(r.client.lifetime, "renewal failed; retrying", r.queue, e)
 		h.renewAt = now().Add(h.retries.next(0))
 	}
 }
@@ -283,7 +283,7 @@ func (r *renewer) lose(h *Handle, e *Error) {
 		cause = fmt.Errorf("%w: %w", ErrClaimLost, e)
 	}
 	h.end(cause)
-	r.client.logger.Warn("claim lost", "queue", r.queue, "message_id", h.message.ID, "attempt", h.message.Attempt, "error", e)
+	r.client.logger.Warn("claim lost", h.logArgs("queue", r.queue, "error", e)...)
 }
 
 func earlier(a, b time.Time) time.Time {

@@ -261,7 +261,7 @@ func (r *run) logSettleError(h *Handle, err error) {
 	if errors.Is(err, ErrAlreadySettled) {
 		return // the handler and the shutdown code both tried to settle the message, which is harmless
 	}
-	r.logger.Error("settlement failed", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", err)
+	r.logger.Error("settlement failed", h.logArgs("error", err)...)
 }
 
 // stop shuts the worker down within StopTimeout of the given time (K7). Handlers get 80% of
@@ -270,11 +270,7 @@ func (r *run) logSettleError(h *Handle, err error) {
 func (r *run) stop(at time.Time) error {
 	budget := r.config.StopTimeout
 	until := func(tenths int) time.Duration { return max(at.Add(budget/10*time.Duration(tenths)).Sub(now()), 0) }
-	idle := make(chan struct{})
-	go func() {
-		r.tasks.Wait()
-		close(idle)
-	}()
+	idle := whenDone(&r.tasks)
 	end := time.AfterFunc(until(10), func() { r.cancelSettleCtx(ErrStopped) })
 	defer end.Stop()
 
@@ -306,7 +302,8 @@ func (r *run) stop(at time.Time) error {
 		compat.Go(&releases, func() { r.release(h, 0) })
 	}
 	r.mu.Unlock()
-	releases.Wait()
+	// A release that begins after the stop timeout ignores settleCtx, and can outlast it.
+	closedWithin(whenDone(&releases), until(10))
 	r.mu.Lock()
 	for h := range r.handlerCancels {
 		h.abandon(ErrStopped) // if the release failed, let the lease expire
@@ -318,6 +315,16 @@ func (r *run) stop(at time.Time) error {
 	case <-r.settleCtx.Done():
 		return fmt.Errorf("%w: %d handlers or settlements still running after %v", ErrStopped, left, budget)
 	}
+}
+
+// whenDone returns a channel that is closed when wg.Wait returns.
+func whenDone(wg *sync.WaitGroup) <-chan struct{} {
+	done := make(chan struct{})
+	go func() {
+		wg.Wait()
+		close(done)
+	}()
+	return done
 }
 
 // closedWithin reports whether done is closed within d.

@@ -60,10 +60,13 @@ type FollowUp struct {
 // Complete marks the message as successfully processed. The server also stores its result and
 // enqueues its follow-ups; see [Handle.SetResult] and [Handle.SetFollowUps].
 //
-// Like all settlement methods, Complete first stops lease renewal. It retries transient failures
-// until the lease expires or ctx is done. If it gives up after sending a request that may have been
-// committed, it returns ErrOutcomeUnknown. It returns ErrClaimLost if the claim is lost, and
-// ErrAlreadySettled if the handle was settled before. Test for these errors with errors.Is.
+// Like all settlement methods, Complete first stops lease renewal. It sends its request even if ctx
+// has already ended, as after a job's timeout or a shutdown signal, and retries transient failures
+// until the lease expires. If ctx ends during the call, Complete gives up and renewal does not resume.
+//
+// If Complete gives up after sending a request that may have been committed, it returns
+// ErrOutcomeUnknown. It returns ErrClaimLost if the claim is lost, and ErrAlreadySettled if the
+// handle was settled before. Test for these errors with errors.Is.
 //
 // If the server rejects the request itself, for example because a field is too long or a follow-up's
 // queue is full, renewal resumes and the handle can be settled again.
@@ -137,11 +140,8 @@ func (h *Handle) releaseUnhandled(ctx context.Context, reason string) (Settled, 
 // settle sends a settlement and retries it until the lease expires. Each request may be batched
 // with the settlements of other handles.
 func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleItem) (_ Settled, err error) {
-	if ctx.Err() != nil && errors.Is(context.Cause(ctx), ErrCancelled) {
-		ctx = context.WithoutCancel(ctx) // a handler may still settle a cancelled message (S14)
-	}
-	if err := contextError(ctx); err != nil {
-		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, err) // this does not end the claim
+	if hasEnded(ctx) {
+		ctx = context.WithoutCancel(ctx) // what ended the work must not suppress its outcome (K4, S14)
 	}
 	lease, deadline, err := h.beginSettle(op)
 	if err != nil {
@@ -170,7 +170,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 			return result.settled, nil
 		}
 		if !result.sent && !maybeWritten {
-			return Settled{}, h.abortSettle(result.err)
+			return Settled{}, h.abortSettle(ctx, result.err)
 		}
 		cause := result.err
 		var d time.Duration
@@ -191,9 +191,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 				return Settled{}, e
 			}
 			maybeWritten = maybeWritten || !temporary
-			if !result.logged {
-				client.logger.WarnContext(ctx, "settlement request failed", "op", op, "queue", h.message.Queue, "message_id", h.message.ID, "error", e)
-			}
+			client.warnRetrying(ctx, "settlement failed; retrying", h.message.Queue, e)
 			d = pause.next(e.RetryDelay)
 		}
 		if result.sent && now().Add(d).Before(deadline) {
@@ -202,7 +200,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 			}
 		}
 		if !maybeWritten {
-			return Settled{}, h.abortSettle(cause)
+			return Settled{}, h.abortSettle(ctx, cause)
 		}
 		unknown := fmt.Errorf("queuebox: %s: %w: %w", op, ErrOutcomeUnknown, cause)
 		h.finish(unknown)
@@ -210,10 +208,17 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 	}
 }
 
+// hasEnded reports whether ctx is done or past its deadline. A network call can time out at that
+// deadline a moment before ctx is done.
+func hasEnded(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return ctx.Err() != nil || ok && !now().Before(deadline)
+}
+
 // abortSettle cleans up after a settlement that is known not to have been committed, and returns
-// err. If err matches ErrClaimLost or ErrClosed, abortSettle ends the claim. Otherwise it resumes
-// lease renewal.
-func (h *Handle) abortSettle(err error) error {
+// err. If err matches ErrClaimLost or ErrClosed, or ctx is done, abortSettle ends the claim.
+// Otherwise it resumes lease renewal.
+func (h *Handle) abortSettle(ctx context.Context, err error) error {
 	lost, ok := compat.AsType[*Error](err)
 	switch {
 	case errors.Is(err, ErrClosed):
@@ -222,6 +227,8 @@ func (h *Handle) abortSettle(err error) error {
 		h.renewer.mu.Lock()
 		h.renewer.lose(h, lost)
 		h.renewer.mu.Unlock()
+	case ctx.Err() != nil:
+		h.finish(err) // the caller is unlikely to settle again, so let the lease expire
 	default:
 		h.resume()
 	}

@@ -54,9 +54,8 @@ type settlement struct {
 type settleResult struct {
 	settled Settled
 	err     error
-	// The sent field is true if the request may have reached the server. The logged field is true
-	// if err has already been logged.
-	sent, logged bool
+	// sent is true if the request may have reached the server.
+	sent bool
 }
 
 // settler batches a client's settlements without waiting for a batch to fill. It sends the first

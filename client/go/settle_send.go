@@ -79,9 +79,8 @@ func (c *Client) settleBatch(batch []*settlement) {
 			c.settleBatch(batch[len(batch)/2:])
 			return
 		}
-		c.logger.WarnContext(c.lifetime, "batch settlement request failed", "messages", len(batch), "error", fromRPC("settle", err))
 		for _, st := range batch {
-			st.result <- settleResult{err: fromRPC(st.op, err), sent: true, logged: true}
+			st.result <- settleResult{err: fromRPC(st.op, err), sent: true}
 		}
 		return
 	}

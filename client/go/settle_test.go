@@ -184,17 +184,53 @@ func TestSettle_ContextDeadlineStopsRetries(t *testing.T) {
 	})
 }
 
-func TestSettle_CancelledContextKeepsHandleUsable(t *testing.T) {
+// pastDeadline is a context whose timer has not fired yet.
+type pastDeadline struct{ context.Context } //nolint:containedctx // it is a context
+
+func (pastDeadline) Deadline() (time.Time, bool) { return time.Unix(0, 0), true }
+
+// Rules: K4
+func TestSettle_EndedContextStillSettles(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onSettle = func(_ context.Context, n int, _ string) (bool, error) {
+			if n == 0 {
+				return false, status.Error(codes.Unavailable, "restarting")
+			}
+			return true, nil
+		}
+		cancelled, cancel := context.WithCancel(t.Context())
+		cancel()
+		timedOut, cancel := context.WithTimeout(t.Context(), 0)
+		defer cancel()
+		for _, ctx := range []context.Context{cancelled, timedOut, pastDeadline{t.Context()}} {
+			f.put(4)
+			hs := claimN(t, c, 4)
+			_, err := hs[0].Complete(ctx)
+			require.NoError(t, err)
+			_, err = hs[1].Retry(ctx, ctx.Err())
+			require.NoError(t, err)
+			_, err = hs[2].DeadLetter(ctx, "late", nil)
+			require.NoError(t, err)
+			_, err = hs[3].Release(ctx, 0)
+			require.NoError(t, err)
+		}
+		require.Len(t, f.settlements(), 3*4+4, "the first request of each kind is repeated")
+	})
+}
+
+func TestSettle_LeaseLimitsACallWithAnEndedContext(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onSettle = func(context.Context, int, string) (bool, error) {
+			return false, status.Error(codes.Unavailable, "down")
+		}
 		f.put(1)
 		h := claimN(t, c, 1)[0]
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		_, err := h.Complete(ctx)
-		require.ErrorIs(t, err, context.Canceled)
-		require.Empty(t, f.settlements())
-		_, err = h.Complete(t.Context())
-		require.NoError(t, err)
+		require.ErrorIs(t, err, ErrOutcomeUnknown)
+		require.LessOrEqual(t, time.Since(f.began), f.lease)
+		require.Empty(t, f.seen("renew"))
 	})
 }
 

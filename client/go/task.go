@@ -33,13 +33,7 @@ func (m *Message) Task() string { return m.Attributes[taskAttribute] }
 
 // warnUnhandled logs err, unless it has recently logged one for the queue.
 func (c *Client) warnUnhandled(ctx context.Context, logger *slog.Logger, queue string, err *decision.UnhandledError) {
-	c.mu.Lock()
-	due := now().Sub(c.unhandledWarned[queue]) >= unreachableLogInterval
-	if due {
-		c.unhandledWarned[queue] = now()
-	}
-	c.mu.Unlock()
-	if due {
+	if c.warnings.Allow("no handler in " + queue) {
 		logger.WarnContext(ctx, "no handler for the task; releasing its messages", "task", err.Task)
 	}
 }

@@ -77,7 +77,7 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 			if !temporary {
 				return Finished{}, e
 			}
-			c.logger.WarnContext(ctx, "wait failed; retrying", "queue", queue, "error", e)
+			c.warnRetrying(ctx, "wait failed; retrying", queue, e)
 		}
 		if err := c.sleep(ctx, pause.next(requested)); err != nil {
 			return Finished{}, err

@@ -49,6 +49,22 @@ func TestCancel(t *testing.T) {
 	}
 }
 
+// Rules: K4
+func TestCancel_AJobThatTimedOutIsRetried(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	c := w.dial(t, w.addr)
+	id := w.fill(t, c, 1)[0]
+	h := claimOne(t, c, time.Minute)
+	ctx, cancel := context.WithTimeout(h.Context(), time.Millisecond)
+	defer cancel()
+	<-ctx.Done()
+	_, err := h.Retry(ctx, ctx.Err())
+	require.NoError(t, err)
+	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PENDING, w.message(t, id).GetState())
+	require.Contains(t, w.message(t, id).GetLastError(), "deadline exceeded")
+}
+
 // Rules: E7
 func TestCancel_AnExpiredMessageIsNeverDelivered(t *testing.T) {
 	t.Parallel()

@@ -71,6 +71,20 @@ func TestSettle_CancelledHandleSettlesWithItsOwnContext(t *testing.T) {
 	})
 }
 
+// Rules: K10
+func TestSettle_CommitsAfterTheShutdownSignal(t *testing.T) {
+	onAllEngines(t, func(t *testing.T, w *fixture) {
+		t.Helper()
+		id := w.put(t)
+		ctx, cancel := context.WithCancelCause(t.Context())
+		cancel(queuebox.ErrStopped)
+		_, err := w.settle(ctx, w.claim(t, time.Minute), action{kind: "complete"}, insert(1))
+		require.NoError(t, err)
+		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, w.state(t, id))
+		require.Equal(t, 1, w.count(t, "invoice"))
+	})
+}
+
 // Rules: E12
 func TestSettle_FailedWorkKeepsClaim(t *testing.T) {
 	onAllEngines(t, workFails)

@@ -202,7 +202,9 @@ func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Hand
 // postpone logs a database error that kept the handler from starting. It returns a Snooze error, so
 // that the server redelivers the message later without counting the attempt.
 func (w *AdvisoryWorker[W]) postpone(ctx context.Context, err error) error {
-	w.Config.Logger.ErrorContext(ctx, "cannot take the advisory lock; releasing the message", "queue", w.Config.Queue, "error", err)
+	if w.warnings.Allow("lock") {
+		w.Config.Logger.ErrorContext(ctx, "cannot take the advisory lock; releasing the message", "queue", w.Config.Queue, "error", err)
+	}
 	return queuebox.Snooze(jittered(errorDelay))
 }
 

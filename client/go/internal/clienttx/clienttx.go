@@ -302,10 +302,11 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// SettleContext returns the context for a settlement. A cancelled message must still be settled, so
-// it ignores a cancellation of ctx that has that cause (S14).
+// SettleContext returns the context for a settlement. It ignores that a message's cancellation (S14)
+// or the worker's shutdown has ended ctx, so that finished work is still committed. Any other end of
+// ctx applies, because no lease limits the application's statements.
 func SettleContext(ctx context.Context) context.Context {
-	if errors.Is(context.Cause(ctx), queuebox.ErrCancelled) {
+	if cause := context.Cause(ctx); errors.Is(cause, queuebox.ErrCancelled) || errors.Is(cause, queuebox.ErrStopped) {
 		return context.WithoutCancel(ctx)
 	}
 	return ctx

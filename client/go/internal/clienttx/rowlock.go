@@ -17,6 +17,7 @@ import (
 	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/private"
 	"github.com/queuebox/queuebox/client/go/internal/stuck"
+	"github.com/queuebox/queuebox/client/go/internal/throttle"
 )
 
 const (
@@ -56,10 +57,11 @@ type Worker struct {
 	// Tasks names the tasks that the handler receives, besides the messages without a task.
 	Tasks []string
 
-	schema  Schema
-	sql     private.LockSQL
-	aborted abortedAttempts
-	stuck   *stuck.Detector // only for RunRowLock
+	schema   Schema
+	sql      private.LockSQL
+	aborted  abortedAttempts
+	warnings throttle.Log
+	stuck    *stuck.Detector // only for RunRowLock
 }
 
 // attemptKey identifies a delivery attempt in abortedAttempts. The key includes availableMs, the
@@ -67,7 +69,7 @@ type Worker struct {
 // redrive. A redrive changes that time. The attempt number alone can be the same before and after a
 // redrive, because a transaction that rolls back does not advance the message's attempt count.
 type attemptKey struct {
-	id          string
+	id, task    string
 	attempt     int32
 	availableMs int64
 }
@@ -184,7 +186,10 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 				again, err := w.takeAndHandle(running, database, min(w.Config.HandlerTimeout, maxLease)+leaseMargin)
 				delay := pollInterval
 				if err != nil && running.Err() == nil {
-					w.Config.Logger.ErrorContext(ctx, "row-lock transaction failed; retrying", "queue", w.Config.Queue, "error", err)
+					// Unless it concerns a message, every goroutine meets the same error in an outage.
+					if again || w.warnings.Allow("take") {
+						w.Config.Logger.ErrorContext(ctx, "row-lock transaction failed; retrying", "queue", w.Config.Queue, "error", err)
+					}
 					delay = errorDelay
 				}
 				if !again {
@@ -222,7 +227,7 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	if token == "" {
 		return false, err
 	}
-	key := attemptKey{m.ID, m.Attempt, m.AvailableTime.UnixMilli()} // the handler may modify m
+	key := attemptKey{m.ID, m.Task(), m.Attempt, m.AvailableTime.UnixMilli()} // the handler may modify m
 	ping, err := w.pingFor(ctx, database(m), tx)
 	if err != nil {
 		return false, err
@@ -307,7 +312,11 @@ func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string
 	id := key.id
 	mark := Complete()
 	if s.Action != decision.Complete {
-		w.Config.Logger.WarnContext(ctx, "handler failed", "queue", w.Config.Queue, "message_id", id, "attempt", key.attempt, "error", s.Text)
+		logger := w.Config.Logger
+		if key.task != "" {
+			logger = logger.With("task", key.task)
+		}
+		logger.WarnContext(ctx, "handler failed", "queue", w.Config.Queue, "message_id", id, "attempt", key.attempt, "error", s.Text)
 		mark = Retry(s)
 		if s.Action == decision.DeadLetter {
 			mark = DeadLetter(s.Code, s.Text)
