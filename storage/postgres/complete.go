@@ -27,7 +27,7 @@ type completeOrderedRow struct {
 	ReadyQueues, PostponedKeys []int64
 }
 
-// completeKeyed applies completions without a result payload to messages with odd positions. If
+// completeKeyed applies completions without a result payload to keyed messages. If
 // they have only ordering keys, it takes one round trip. Such a transaction locks no group, so a
 // second one promotes the successors that are members.
 func (s *Store) completeKeyed(ctx context.Context, items []storage.Settlement, wait storage.LockWait, out *storage.SettleResult) error {

@@ -48,7 +48,7 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind
 	return which, behind
 }
 
-// withKeys adds steps around the given ones, unless none of refs has an odd position. The first
+// withKeys adds steps around the given ones, unless none of refs is keyed. The first
 // locks the ordering keys of those messages. The last ones update the head (the one claimable
 // message) of each key, and finish the transaction.
 func (t *transaction) withKeys(refs []storage.Ref, wait storage.LockWait, steps ...step) []step {

@@ -76,12 +76,12 @@ func refsAt(seen []storage.Message, positions []int64) (refs []storage.Ref) {
 	return refs
 }
 
-// keyedRefs returns the references of the messages that have odd positions.
+// keyedRefs returns the references of the keyed messages.
 func keyedRefs(seen []storage.Message) []storage.Ref {
 	return slices.DeleteFunc(core.Refs(seen), func(ref storage.Ref) bool { return !core.Keyed(ref) })
 }
 
-// deadRow describes a dead message that has an odd position.
+// deadRow describes a dead message that is keyed.
 type deadRow struct {
 	Position          int64
 	OrderingKey, Flow string

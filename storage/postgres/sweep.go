@@ -111,8 +111,8 @@ func (s *Store) sweepPage(ctx context.Context, after []storage.SweepCursor, limi
 	}), err
 }
 
-// sweepListed moves the undeliverable messages among refs to the dead table. Those with odd
-// positions are moved in separate transactions, in batches of sweepRows.
+// sweepListed moves the undeliverable messages among refs to the dead table. Keyed
+// messages are moved in separate transactions, in batches of sweepRows.
 func (s *Store) sweepListed(ctx context.Context, refs []storage.Ref, sum *storage.SweepResult) error {
 	if len(refs) == 0 {
 		return nil
@@ -139,8 +139,8 @@ func (s *Store) sweepListed(ctx context.Context, refs []storage.Ref, sum *storag
 }
 
 // sweepRefs moves the undeliverable messages among refs, which must be sorted, to the dead table
-// and adds the counts to sum. If ordered is true, it locks ordering keys and moves the messages
-// with odd positions. Otherwise it moves the others, and returns the undeliverable ones among the
+// and adds the counts to sum. If ordered is true, it locks ordering keys and moves the keyed
+// messages. Otherwise it moves the others, and returns the undeliverable ones among the
 // former.
 func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool, sum *storage.SweepResult) (keyed []storage.Ref, err error) {
 	for {
@@ -174,7 +174,7 @@ type sweepArgs struct {
 	refsArgs
 	// The limits on what is moved, so that rows are locked only briefly.
 	MaxRows, MaxBytes int64
-	// Ordered moves the messages with odd positions instead of the others.
+	// Ordered moves the keyed messages instead of the others.
 	Ordered bool
 }
 
@@ -186,7 +186,7 @@ type sweepRow struct {
 	Reasons             []int16
 	Claimed, Requeued   []bool
 	Workers             []string
-	// The undeliverable messages that were not moved because they have odd positions.
+	// The undeliverable messages that were not moved because they are keyed.
 	LeftQueueIDs, LeftPositions []int64
 	// The message after which the statement stopped at a limit, or zero.
 	ResumeQueueID, ResumePosition int64

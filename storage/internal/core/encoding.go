@@ -9,13 +9,14 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Keyed reports whether a message has an ordering key. It is valid only for backends that record
-// this in the lowest bit of ref.Position (see [PositionOf]). Those backends call Keyed before they
-// change a message, to learn without reading its row whether they must lock an ordering key.
+// Keyed reports whether a message is keyed: it has an ordering key, a group or a batch, or is a
+// callback. It is valid only for backends that record this in the lowest bit of ref.Position (see
+// [PositionOf]). They call it before they change a message, to learn without reading its row whether
+// they must lock more than that row.
 func Keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
 
-// PositionOf returns the position for a message's row id: twice the id, plus one if the message has
-// an ordering key.
+// PositionOf returns the position for a message's row id: twice the id, plus one if the message is
+// [Keyed].
 func PositionOf(id int64, keyed bool) int64 {
 	if keyed {
 		return id<<1 | 1

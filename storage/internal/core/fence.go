@@ -31,7 +31,7 @@ type ClaimDriver interface {
 	Now(ctx context.Context) (time.Time, error)
 	TryRenew(ctx context.Context, items []storage.Renewal, mode LockMode) (storage.RenewResult, error)
 	// TrySettle applies settlements that enqueue no follow-up messages. Either all of the settled
-	// messages have an ordering key or none does.
+	// messages are [Keyed] or none is.
 	TrySettle(ctx context.Context, items []storage.Settlement, mode LockMode) (storage.SettleResult, error)
 	// TryComplete atomically completes one message and enqueues its follow-ups (S10).
 	TryComplete(ctx context.Context, item *storage.Settlement, mode LockMode) (storage.SettleResult, error)
@@ -125,10 +125,9 @@ func (f *Fence) ExplainLost(ctx context.Context, claims []storage.HeldClaim, los
 
 type settleCall = call[storage.Settlement, storage.Settled]
 
-// Settle implements [storage.Messages]. It uses separate transactions for messages without an
-// ordering key, for messages with one, and for each completion that enqueues follow-up messages.
-// As a result, a settlement that needs no lock on an ordering or idempotency key never waits for
-// one.
+// Settle implements [storage.Messages]. It uses separate transactions for [Keyed] messages, for the
+// others, and for each completion that enqueues follow-up messages. As a result, a settlement that
+// needs no lock on a key, group or batch never waits for one.
 func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
 	if len(p.Items) == 0 {
 		now, err := f.driver.Now(ctx)

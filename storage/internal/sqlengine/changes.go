@@ -36,7 +36,7 @@ func (t *ties) after(first ...any) []any {
 	return append(first, &t.key, &t.group, &t.flow, &t.waitsFor, &t.replaced)
 }
 
-// keyed reports whether the message's position is odd.
+// keyed reports whether the message is keyed (see core.Keyed).
 func (t *ties) keyed() bool { return t.key.Valid || t.group.Valid || t.flow.Valid }
 
 // isHead reports whether the message is first in line for an ordering key.

@@ -12,15 +12,16 @@
 --   RETURNING m.*
 --
 -- It has five forms:
---   - claim_ready is the usual one, and serves several queues at once.
---   - claim_ready_ids replaces it if a call has a claim id, as those of the SDKs do.
+--   - claim_ready_ids is the usual one, because every SDK sends a claim id. It serves several queues
+--     at once.
+--   - claim_ready replaces it if no call has a claim id.
 --   - claim serves a queue that those decline, for example because a lease has expired.
 --   - claim_ready_limited and claim_limited, in limits.sql, are the forms for a queue with an
 --     in-flight or rate limit.
 
 -- part: deliverable
 -- True if message m has no live lease and may be delivered again (C6, C18, E7, S14). Only the
--- sweep ends the claim of a member, which needs a new admission (G3).
+-- sweep ends the claim on a message of a group, which must be admitted again (G3).
 (m.state = {{state.pending}} OR (m.state = {{state.processing}} AND m.lease_end <= clock_timestamp() AND m.group_key IS NULL))
   AND NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
   AND (m.expire_time IS NULL OR m.expire_time > clock_timestamp())

@@ -48,7 +48,7 @@ CROSS JOIN LATERAL (
 -- settling messages are never moved. :max_rows and :max_bytes limit what it moves. Any other member
 -- whose lease has expired waits for a slot again (G3).
 --
--- If :ordered is false, messages with odd positions are only reported. The caller moves them in a
+-- If :ordered is false, keyed messages are only reported. The caller moves them in a
 -- second run, with :ordered true, between try_lock_keys and "promote".
 --
 -- Index: message_pkey.

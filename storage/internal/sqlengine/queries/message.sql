@@ -5,7 +5,7 @@
 SELECT {{now}} AS now
 
 -- part: keyed
--- 1 if the position of live message m is odd.
+-- 1 if live message m is keyed (see core.Keyed).
 CASE WHEN m.key_id IS NULL AND m.group_key IS NULL AND m.flow IS NULL THEN 0 ELSE 1 END
 
 -- part: finished_keyed
