@@ -293,8 +293,8 @@ func TestGroups_CheckpointReachesTheNextAttempt(t *testing.T) {
 		_, claim := c.take()
 		const save = `{%s, "checkpoint": %q, "checkpoint_sequence": %d, "progress": %q}`
 		c.refuses("INVALID_ARGUMENT checkpoint", "worker", "Renew", save, claim, base64Of(strings.Repeat("x", storage.MaxCheckpointBytes+1)), 9, "")
-		c.refuses("INVALID_ARGUMENT checkpoint_sequence", "worker", "Retry", save, claim, "", -1, "")
-		c.refuses("INVALID_ARGUMENT progress", "worker", "Release", save, claim, "", 9, strings.Repeat("x", storage.MaxProgressBytes+1))
+		c.refuses("INVALID_ARGUMENT checkpoint_sequence", "worker", "Renew", save, claim, "", -1, "")
+		c.refuses("INVALID_ARGUMENT progress", "worker", "Renew", save, claim, "", 9, strings.Repeat("x", storage.MaxProgressBytes+1))
 		c.call("worker", "Renew", save, claim, base64Of("two"), 2, "2 of 3")
 		c.call("worker", "Renew", save, claim, base64Of("one"), 1, "1 of 3")
 
@@ -304,11 +304,12 @@ func TestGroups_CheckpointReachesTheNextAttempt(t *testing.T) {
 		require.Empty(t, c.call("observer", "ListMessages", `{$q}`).text("messages.0.checkpoint"))
 		require.Equal(t, base64Of("two"), c.call("admin", "GetMessage", `{$q, "message_id": %q, "include_payload": true}`, id).text("message.checkpoint"))
 
-		for _, step := range []struct{ method, fields, want string }{
-			{"Release", ``, "two"},
-			{"Retry", `, "delay_ms": 0, "checkpoint": "` + base64Of("three") + `"`, "three"},
-			{"Release", `, "checkpoint": ""`, ""},
+		for _, step := range []struct{ saves, method, fields, want string }{
+			{``, "Release", ``, "two"},
+			{`, "checkpoint": "` + base64Of("three") + `"`, "Retry", `, "delay_ms": 0`, "three"},
+			{`, "checkpoint": ""`, "Release", ``, ""},
 		} {
+			c.call("worker", "Renew", `{%s%s}`, claim, step.saves)
 			c.call("worker", step.method, `{%s%s}`, claim, step.fields)
 			_, failure := c.try("worker", "Renew", save, claim, base64Of("late"), 9, "late")
 			require.NotEmpty(t, failure, "the claim has ended")
@@ -332,8 +333,12 @@ func TestGroups_ClaimResponseAllowsForCheckpoints(t *testing.T) {
 	}
 	req := &queueboxv1.BatchSettleRequest{}
 	for _, m := range claim() {
-		req.Items = append(req.Items, &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: &queueboxv1.ReleaseRequest{
+		_, err := h.Renew(h.ctx(), &queueboxv1.RenewRequest{
 			Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), Checkpoint: make([]byte, storage.MaxCheckpointBytes),
+		})
+		require.NoError(t, err)
+		req.Items = append(req.Items, &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: &queueboxv1.ReleaseRequest{
+			Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(),
 		}}})
 	}
 	_, err := h.BatchSettle(h.ctx(), req)

@@ -6,8 +6,8 @@ const (
 	MaxProgressBytes   = 256
 )
 
-// Checkpoint is what a renewal, retry or release saves along with its fenced write. The zero
-// Checkpoint saves nothing.
+// Checkpoint is what a renewal saves along with its fenced write. The zero Checkpoint saves
+// nothing.
 type Checkpoint struct {
 	// Data replaces the stored checkpoint if HasData is set. Empty data clears it.
 	Data    []byte

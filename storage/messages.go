@@ -470,8 +470,6 @@ type Settlement struct {
 	// truncate it to 2000 bytes.
 	Error      string
 	ReasonCode string
-	// Checkpoint is saved by a retry or release, even if the message dies or is cancelled.
-	Checkpoint Checkpoint
 	// Result is stored with a completed message.
 	Result []byte
 	// FollowUps are messages to enqueue atomically with a completion. The caller MUST validate them

@@ -13,7 +13,7 @@ OLDEST = $(shell node -p 'p = require("./package.json"); Object.entries({ ...p.d
 SCHEDULE_RPCS := ListSchedules GetSchedule PutSchedule DeleteSchedule PauseSchedule \
 	ResumeSchedule RunSchedule PreviewSchedule
 TYPES := ProducerService WorkerService.Claim WorkerService.Heartbeat WorkerService.BatchSettle \
-	WorkerService.Renew $(SCHEDULE_RPCS:%=AdminService.%)
+	WorkerService.Renew WorkerService.BatchRenew $(SCHEDULE_RPCS:%=AdminService.%)
 GENERATE := $(BUF) build ../.. --exclude-source-info $(TYPES:%=--type queuebox.v1.%) -o - | $(BUF) generate -
 
 .PHONY: build check test test-newest test-oldest test-orm test-driver format generate

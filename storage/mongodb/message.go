@@ -294,7 +294,6 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		m.Result = it.Result
 		m.Checkpoint = nil
 	}
-	m.save(core.SettledCheckpoint(it))
 	delay := max(it.Delay, 0)
 	switch {
 	case rec.Outcome == storage.OutcomeReleased:

@@ -5,7 +5,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// checkpointArgs holds what "renew" and "settle" save for each item. NULL keeps the stored value.
+// checkpointArgs holds what "renew" saves for each item. NULL keeps the stored value.
 // If no item saves anything, the arrays are empty, and unnest pads them.
 type checkpointArgs struct {
 	Checkpoints         [][]byte
@@ -13,10 +13,10 @@ type checkpointArgs struct {
 	Progress            []*string
 }
 
-func newCheckpointArgs[T any](items []T, of func(*T) storage.Checkpoint) checkpointArgs {
+func newCheckpointArgs(items []storage.Renewal) checkpointArgs {
 	args := checkpointArgs{Checkpoints: [][]byte{}, CheckpointSequences: []int64{}, Progress: []*string{}}
 	for i := range items {
-		c := of(&items[i])
+		c := items[i].Checkpoint
 		if !c.HasData && !c.HasProgress {
 			continue
 		}

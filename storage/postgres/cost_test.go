@@ -211,7 +211,7 @@ func TestCost_BatchedStatementsAreLinear(t *testing.T) {
 		require.LessOrEqual(t, dropped, float64(10*n), name)
 	}
 	for _, action := range []string{"1", "2", "3", "4"} {
-		check("settle", ids, positions, tokens, repeat(n, action), nulls, nulls, nulls, nulls, "'{}'", "'{}'", "'{}'")
+		check("settle", ids, positions, tokens, repeat(n, action), nulls, nulls, nulls, nulls)
 	}
 	check("complete", ids, positions, tokens)
 	check("renew", ids, positions, tokens, repeat(n, "30000000"), repeat(n, "0"), repeat(n, "0"), "'{}'", "'{}'", "'{}'")

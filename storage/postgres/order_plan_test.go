@@ -111,7 +111,7 @@ func TestOrderPlan_OrderedPlansArePinned(t *testing.T) {
 				check("key_scan", batch, 16, "'{1}'", "50", "0", "'{1000000}'", "150", "0")
 				check("complete_ordered", batch, 40, ids, positions, tokens, "false")
 				for _, action := range []string{"1", "3"} {
-					check("settle", batch, 40, ids, positions, tokens, repeat(batch, action), null, null, null, null, none, none, none)
+					check("settle", batch, 40, ids, positions, tokens, repeat(batch, action), null, null, null, null)
 				}
 				check("sweep", batch, 40, ids, positions, "500", "4194304", "true")
 				keys("SELECT ''")

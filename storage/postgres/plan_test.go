@@ -249,7 +249,7 @@ func TestPlans_ArePinned(t *testing.T) {
 			for _, name := range []string{"settle", "settle_wait"} {
 				for _, action := range []string{"1", "2", "3", "4"} {
 					plan := p.explain(t, name, ids, positions, tokens, repeat(batch, action), repeat(batch, "NULL"),
-						repeat(batch, "NULL"), repeat(batch, "NULL"), repeat(batch, "NULL"), "'{}'", "'{}'", "'{}'")
+						repeat(batch, "NULL"), repeat(batch, "NULL"), repeat(batch, "NULL"))
 					requireIndexPlan(t, name, plan)
 					// The buffer limit allows for inserting a history row and its index entries.
 					t.Logf("%s %s: %d buffers", name, action, plan.buffers())

@@ -35,7 +35,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 		LeasesUS:       make([]int64, n),
 		MaxLeasesUS:    make([]int64, n),
 		MaxAttemptsUS:  make([]int64, n),
-		checkpointArgs: newCheckpointArgs(items, func(it *storage.Renewal) storage.Checkpoint { return it.Checkpoint }),
+		checkpointArgs: newCheckpointArgs(items),
 	}
 	for i, it := range items {
 		args.add(it.Ref, it.Token)

@@ -62,7 +62,6 @@ type settleArgs struct {
 	DelaysUS            []*int64
 	Errors, ReasonCodes []*string
 	Results             [][]byte
-	checkpointArgs
 }
 
 type settleRow struct {
@@ -78,13 +77,12 @@ type settleRow struct {
 func settleStep(settle *statement[settleArgs, settleRow], items []storage.Settlement, out *storage.SettleResult) step {
 	n := len(items)
 	args := settleArgs{
-		heldArgs:       newHeldArgs(n),
-		Actions:        make([]int16, n),
-		DelaysUS:       make([]*int64, n),
-		Errors:         make([]*string, n),
-		ReasonCodes:    make([]*string, n),
-		Results:        make([][]byte, n),
-		checkpointArgs: newCheckpointArgs(items, core.SettledCheckpoint),
+		heldArgs:    newHeldArgs(n),
+		Actions:     make([]int16, n),
+		DelaysUS:    make([]*int64, n),
+		Errors:      make([]*string, n),
+		ReasonCodes: make([]*string, n),
+		Results:     make([][]byte, n),
 	}
 	for i := range items {
 		it := &items[i]

@@ -39,14 +39,10 @@ func renewalWith(c storage.Claimed, cp storage.Checkpoint) storage.Renewal {
 	return r
 }
 
-func settlementWith(c storage.Claimed, a storage.Action, cp storage.Checkpoint) storage.Settlement {
-	return storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: a, HasDelay: true, Checkpoint: cp}
-}
-
-// checkpointWrites returns the writes that save a checkpoint.
-func checkpointWrites() []batchWrite {
+// checkpointWrite returns the write that saves a checkpoint.
+func checkpointWrite() batchWrite {
 	cp := saved("late", 1)
-	ws := []batchWrite{{
+	return batchWrite{
 		name: "renew_with_checkpoint", rules: "CP1",
 		do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) (got []itemResult, err error) {
 			p := storage.RenewParams{LockWait: wait}
@@ -59,24 +55,7 @@ func checkpointWrites() []batchWrite {
 			}
 			return got, err
 		},
-	}}
-	for i, a := range []storage.Action{storage.ActionRetry, storage.ActionRelease} {
-		ws = append(ws, batchWrite{
-			name: []string{"retry", "release"}[i] + "_with_checkpoint", rules: "CP1",
-			do: func(ctx context.Context, s storage.Store, cs []storage.Claimed, wait storage.LockWait) (got []itemResult, err error) {
-				p := storage.SettleParams{LockWait: wait}
-				for _, c := range cs {
-					p.Items = append(p.Items, settlementWith(c, a, cp))
-				}
-				res, err := s.Settle(ctx, p)
-				for _, item := range res.Items {
-					got = append(got, itemResult{item.Status, item.Cause})
-				}
-				return got, err
-			},
-		})
 	}
-	return ws
 }
 
 func (e *env) saveCheckpoint(t *testing.T, c storage.Claimed, cp storage.Checkpoint) {
@@ -84,9 +63,12 @@ func (e *env) saveCheckpoint(t *testing.T, c storage.Claimed, cp storage.Checkpo
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewalWith(c, cp))[0].Status)
 }
 
+// settleWith saves a checkpoint, and then settles the claim without a delay.
 func (e *env) settleWith(t *testing.T, c storage.Claimed, a storage.Action, cp storage.Checkpoint) {
 	t.Helper()
-	require.Equal(t, storage.ItemApplied, e.settle(t, settlementWith(c, a, cp))[0].Status)
+	e.saveCheckpoint(t, c, cp)
+	s := storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: a, HasDelay: true}
+	require.Equal(t, storage.ItemApplied, e.settle(t, s)[0].Status)
 }
 
 // requireCheckpoint checks what GetMessage and ListMessages return, with and without the payload.
@@ -157,10 +139,8 @@ func checkpointBatch(t *testing.T, e *env) {
 	e.enqueueN(t, 3)
 	cs := e.claimN(t, 3)
 	e.renew(t, renewal(cs[0], lease), renewalWith(cs[1], saved("b", 1)), renewalWith(cs[2], saved("c", 1)))
-	e.requireCheckpoint(t, cs[0].Message.Ref, "", "")
-	e.settle(t, settlementWith(cs[0], storage.ActionRetry, saved("a", 1)), settlement(cs[1], storage.ActionRetry),
-		settlementWith(cs[2], storage.ActionDeadLetter, saved("only a retry or release saves", 2)))
-	for i, want := range []string{"a", "b", "c"} {
+	e.settle(t, settlement(cs[0], storage.ActionRetry), settlement(cs[1], storage.ActionRetry), settlement(cs[2], storage.ActionDeadLetter))
+	for i, want := range []string{"", "b", "c"} {
 		e.requireCheckpoint(t, cs[i].Message.Ref, want, want)
 	}
 }
@@ -170,12 +150,8 @@ func checkpointSuperseded(t *testing.T, e *env) {
 	old := e.claimOne(t)
 	e.advance(t, lease)
 	e.saveCheckpoint(t, e.claimOne(t), saved("current", 0))
-	for _, w := range checkpointWrites() {
-		got, err := w.do(t.Context(), e.store, []storage.Claimed{old}, 0)
-		require.NoError(t, err)
-		require.Equal(t, storage.ItemLost, got[0].status, w.name)
-		e.requireCheckpoint(t, ref, "current", "current")
-	}
+	require.Equal(t, storage.ItemLost, e.renew(t, renewalWith(old, saved("late", 1)))[0].Status)
+	e.requireCheckpoint(t, ref, "current", "current")
 }
 
 func checkpointSequence(t *testing.T, e *env) {
@@ -219,14 +195,12 @@ func checkpointFinished(t *testing.T, e *env) {
 		want string
 		do   func()
 	}{
-		{"last retry", func() { e.settleWith(t, c, storage.ActionRetry, saved("last retry", 2)) }},
+		{"last retry", func() { e.settle(t, settlement(c, storage.ActionRetry)) }},
 		{"rejected", func() { e.settle(t, settlement(c, storage.ActionDeadLetter)) }},
 		{"revoked", func() { e.mustRevoke(t, c, false) }},
 		{"expired", func() { e.advance(t, lease); e.sweep(t, ref) }},
 	} {
-		if kill.want != "last retry" {
-			e.saveCheckpoint(t, c, saved(kill.want, 1))
-		}
+		e.saveCheckpoint(t, c, saved(kill.want, 1))
 		kill.do()
 		require.Equal(t, storage.StateDead, e.get(t, ref).State)
 		e.requireCheckpoint(t, ref, kill.want, kill.want)

@@ -38,7 +38,7 @@ type fencePath struct {
 }
 
 func fencePaths() (paths []fencePath) {
-	for _, w := range append(batchWrites(), checkpointWrites()...) {
+	for _, w := range append(batchWrites(), checkpointWrite()) {
 		paths = append(paths, fencePath{name: "S1_S2_R2_R3_" + w.name, do: w.count})
 	}
 	for _, withID := range []bool{false, true} {
@@ -112,7 +112,7 @@ func fencePathTests() (tests []testCase) {
 			}
 		}
 	}
-	for _, w := range append(batchWrites(), checkpointWrites()...) {
+	for _, w := range append(batchWrites(), checkpointWrite()) {
 		tests = append(tests, testCase{name: w.rules + "_" + w.name + "/reclaimed_during_lock_wait", clocks: settable, run: w.reclaimedDuringWait})
 	}
 	return tests

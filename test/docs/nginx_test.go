@@ -2,6 +2,7 @@ package docs
 
 import (
 	"context"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -26,7 +27,8 @@ func TestNginxSettings(t *testing.T) {
 	claimed, err := client.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q"})
 	require.NoError(t, err)
 	m := claimed.GetMessages()[0]
-	renewals := []*queueboxv1.RenewItem{{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), Checkpoint: make([]byte, 16<<10)}}
+	renewal := &queueboxv1.RenewItem{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()}
+	renewals := slices.Repeat([]*queueboxv1.RenewItem{renewal}, 200) // about 16 KiB
 	stream, err := client.Heartbeat(ctx)
 	require.NoError(t, err)
 	for i := range int64(200) {

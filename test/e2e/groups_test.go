@@ -30,9 +30,11 @@ func TestGroup_AcrossReplicas(t *testing.T) {
 		require.NoError(t, err)
 
 		m = claimSoon(t, b, "q", time.Hour)
-		_, err = b.Release(ctx, &queueboxv1.ReleaseRequest{
+		_, err = b.Renew(ctx, &queueboxv1.RenewRequest{
 			Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), Checkpoint: []byte("half"),
 		})
+		require.NoError(t, err)
+		_, err = b.Release(ctx, &queueboxv1.ReleaseRequest{Queue: "q", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 		require.NoError(t, err)
 		m = claimSoon(t, a, "q", time.Hour)
 		require.Equal(t, "half", string(m.GetMessage().GetCheckpoint()))

@@ -240,9 +240,9 @@ func TestCheck(t *testing.T) {
 		{"checkpoint after a settlement", StaleCheckpoint, dead + "50-60 renew 1 token=a checkpoint=x"},
 		{"checkpoint of a claim that the backup lacks", StaleCheckpoint, claimed + "30-40 rewind 1 2; 50-60 renew 1 token=a checkpoint=x"},
 		{"refused checkpoint delivered", StaleCheckpoint, claimed + "1100-1110 renew 1 token=a checkpoint=x status=refused; 2000-2010 deliver 1 token=b checkpoint=x"},
-		{"refused retry saves", StaleCheckpoint, claimed + "1100-1110 retry 1 token=a checkpoint=x status=refused; 2000-2010 deliver 1 token=b checkpoint=x"},
+		{"renewal without a checkpoint after lease expiry", StaleCheckpoint, claimed + "1100-1110 renew 1 token=a"},
 		{"checkpoint missing", LostWrite, saved + "2000-2010 deliver 1 token=b"},
-		{"older checkpoint delivered", LostWrite, saved + "50-60 retry 1 token=a checkpoint=y; 70-80 deliver 1 token=b checkpoint=x"},
+		{"older checkpoint delivered", LostWrite, saved + "50-55 renew 1 token=a checkpoint=y; 56-60 retry 1 token=a; 70-80 deliver 1 token=b checkpoint=x"},
 		{"checkpoint that the backup lacks", legal, saved + "50-60 rewind 1 2; 70-80 deliver 1 token=b"},
 		{"checkpoint that the backup has", legal, saved + "50-60 rewind 1 2; 70-80 deliver 1 token=b checkpoint=x"},
 	} {

@@ -190,22 +190,25 @@ func sameReplacedOutcome(a, b *Event) bool {
 	return a.Payload.debounceKey() != "" && slices.Contains(outcomes, "DEAD") && slices.Contains(outcomes, "CANCELLED")
 }
 
-// checkCheckpoints checks that only held claims saved checkpoints in message p, and that each
-// delivery carried the latest one (CP1). A save from before a rewind may or may not have survived.
+// checkCheckpoints checks that only held claims of message p were renewed, and that each delivery
+// carried the latest checkpoint (CP1). A save from before a rewind may or may not have survived.
 func (ep *epoch) checkCheckpoints(p Payload, claims []claim) {
 	var acknowledged, possible []*Event
 	for _, s := range ep.events[p] {
-		if s.Op == Deliver || s.Checkpoint == "" {
+		if s.Op != Renew {
 			continue
 		}
 		accepted := s.Status == Applied && ep.contains(s.Span)
 		// Even a refused renewal may have been stored: the server repeats one whose commit failed.
-		valid := s.Op == Renew || s.Status != Refused && s.Status != Conflict
-		if s.Op == Renew && s.Start >= ep.span.Start {
+		valid := true
+		if s.Start >= ep.span.Start {
 			reason := ep.whyStaleRenewal(s, claims)
 			if valid = reason == ""; accepted && !valid {
-				ep.fail(StaleCheckpoint, fmt.Sprintf("token %.7s saved a checkpoint although %s", s.Token, reason), p)
+				ep.fail(StaleCheckpoint, fmt.Sprintf("token %.7s was renewed although %s", s.Token, reason), p)
 			}
+		}
+		if s.Checkpoint == "" {
+			continue
 		}
 		if accepted {
 			acknowledged = append(acknowledged, s)

@@ -191,20 +191,12 @@ func (a *actor) enqueueRepeatedly(ctx context.Context, request ...*queueboxv1.En
 	}
 }
 
-// checkpointOf returns the checkpoint that op saves for delivery d, or "" if it saves none.
-func checkpointOf(d Event, op Op) string {
-	if op != Renew && op != Retry && op != Release {
-		return ""
-	}
-	return string(op) + " " + d.Token
-}
-
 // saveCheckpoint sends and records a renewal of delivery d that saves a checkpoint. The new lease is
 // as long as the first, so it never ends earlier.
 func (a *actor) saveCheckpoint(ctx context.Context, d Event) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	save := Event{Op: Renew, Queue: d.Queue, Payload: d.Payload, ID: d.ID, Token: d.Token, Checkpoint: checkpointOf(d, Renew)}
+	save := Event{Op: Renew, Queue: d.Queue, Payload: d.Payload, ID: d.ID, Token: d.Token, Checkpoint: "saved by " + d.Token}
 	a.history.Do(save, func(e *Event) {
 		_, err := a.replica().Renew(ctx, &queueboxv1.RenewRequest{
 			Queue: d.Queue, MessageId: d.ID, ClaimToken: d.Token, LeaseMs: int64(d.Lease / time.Millisecond), Checkpoint: []byte(e.Checkpoint),

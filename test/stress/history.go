@@ -42,7 +42,7 @@ const (
 	Enqueue    Op = "enqueue"
 	Deliver    Op = "deliver" // one message in a claim response
 	Read       Op = "read"    // one message in a GetMessage or ListMessages response
-	Renew      Op = "renew"   // always saves a checkpoint
+	Renew      Op = "renew"   // saves a checkpoint, except on a stream
 	Complete   Op = "complete"
 	Retry      Op = "retry"
 	DeadLetter Op = "dead_letter"

@@ -303,7 +303,7 @@ func (a *actor) handle(ctx context.Context, d Event, send sender) {
 	if a.oneIn(6) || d.Payload.debounceKey() != "" && a.oneIn(3) {
 		op = pick(a.Rand, Retry, Retry, DeadLetter, Release)
 	}
-	if a.oneIn(8) {
+	if op == Retry || op == Release || a.oneIn(8) {
 		a.saveCheckpoint(ctx, d)
 	}
 	switch other := a.fork(); a.IntN(20) {

@@ -26,7 +26,7 @@ var errUnknown = status.Error(codes.Unavailable, "the outcome is unknown")
 func (r *run) settle(ctx context.Context, d Event, op Op, send sender) Status {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return r.history.Do(Event{Op: op, Queue: d.Queue, Payload: d.Payload, ID: d.ID, Token: d.Token, Checkpoint: checkpointOf(d, op)}, func(e *Event) {
+	return r.history.Do(Event{Op: op, Queue: d.Queue, Payload: d.Payload, ID: d.ID, Token: d.Token}, func(e *Event) {
 		item := settleItem(d, op)
 		res, err := send(ctx, item)
 		r.latency.Add((int64(min(r.history.Now()-e.Start, 2*time.Second)) - r.latency.Load()) / 16)
@@ -64,13 +64,13 @@ func settleItem(d Event, op Op) *queueboxv1.SettleItem {
 	switch op {
 	case Retry:
 		item.Action = &queueboxv1.SettleItem_Retry{Retry: &queueboxv1.RetryRequest{
-			Queue: d.Queue, MessageId: d.ID, ClaimToken: d.Token, Error: "stress", Checkpoint: []byte(checkpointOf(d, op)),
+			Queue: d.Queue, MessageId: d.ID, ClaimToken: d.Token, Error: "stress",
 		}}
 	case DeadLetter:
 		item.Action = &queueboxv1.SettleItem_DeadLetter{DeadLetter: &queueboxv1.DeadLetterRequest{Queue: d.Queue, MessageId: d.ID, ClaimToken: d.Token, ReasonCode: "stress"}}
 	case Release:
 		item.Action = &queueboxv1.SettleItem_Release{Release: &queueboxv1.ReleaseRequest{
-			Queue: d.Queue, MessageId: d.ID, ClaimToken: d.Token, Checkpoint: []byte(checkpointOf(d, op)),
+			Queue: d.Queue, MessageId: d.ID, ClaimToken: d.Token,
 		}}
 	default:
 		item.Action = &queueboxv1.SettleItem_Complete{Complete: &queueboxv1.CompleteRequest{Queue: d.Queue, MessageId: d.ID, ClaimToken: d.Token, FollowUps: followUps(d)}}

@@ -45,9 +45,9 @@ func (r *run) workOnStream(ctx context.Context, a *actor) {
 
 // renewOnStream sends and records a renewal of delivery d.
 func (r *run) renewOnStream(stream queueboxv1.WorkerService_HeartbeatClient, d Event) {
-	save := Event{Op: Renew, Queue: d.Queue, Payload: d.Payload, ID: d.ID, Token: d.Token, Checkpoint: checkpointOf(d, Renew)}
-	r.history.Do(save, func(e *Event) {
-		items := []*queueboxv1.RenewItem{{MessageId: d.ID, ClaimToken: d.Token, Checkpoint: []byte(e.Checkpoint)}}
+	renewal := Event{Op: Renew, Queue: d.Queue, Payload: d.Payload, ID: d.ID, Token: d.Token}
+	r.history.Do(renewal, func(e *Event) {
+		items := []*queueboxv1.RenewItem{{MessageId: d.ID, ClaimToken: d.Token}}
 		// Recv reports a broken stream.
 		_ = stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: d.Queue, Renewals: items, ReleaseOnClose: true})
 		out, err := stream.Recv()

@@ -608,16 +608,7 @@ type RenewItem struct {
 	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,2,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
 	// New lease duration in milliseconds, measured from now; 0 reuses the previous duration.
-	LeaseMs int64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// State from which a later attempt resumes, at most 16 KiB. It is delivered with the next claim.
-	// Unset keeps the stored checkpoint, and empty clears it.
-	Checkpoint []byte `protobuf:"bytes,4,opt,name=checkpoint,proto3,oneof" json:"checkpoint,omitempty"`
-	// Orders the checkpoints of one claim, because calls can arrive out of order. The checkpoint is
-	// ignored if the claim has already saved one with a higher number. Must not be negative.
-	CheckpointSequence int64 `protobuf:"varint,5,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
-	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
-	// the stored text, and empty clears it.
-	Progress      *string `protobuf:"bytes,6,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
+	LeaseMs       int64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -671,27 +662,6 @@ func (x *RenewItem) GetLeaseMs() int64 {
 		return x.LeaseMs
 	}
 	return 0
-}
-
-func (x *RenewItem) GetCheckpoint() []byte {
-	if x != nil {
-		return x.Checkpoint
-	}
-	return nil
-}
-
-func (x *RenewItem) GetCheckpointSequence() int64 {
-	if x != nil {
-		return x.CheckpointSequence
-	}
-	return 0
-}
-
-func (x *RenewItem) GetProgress() string {
-	if x != nil && x.Progress != nil {
-		return *x.Progress
-	}
-	return ""
 }
 
 // RenewResult is the result of one RenewItem.
@@ -1090,15 +1060,6 @@ type RetryRequest struct {
 	DelayMs *int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3,oneof" json:"delay_ms,omitempty"`
 	// Error text, stored as last_error. Truncated to 2000 bytes.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
-	// State from which a later attempt resumes, at most 16 KiB. It is delivered with the next claim.
-	// Unset keeps the stored checkpoint, and empty clears it.
-	Checkpoint []byte `protobuf:"bytes,6,opt,name=checkpoint,proto3,oneof" json:"checkpoint,omitempty"`
-	// Orders the checkpoints of one claim, because calls can arrive out of order. The checkpoint is
-	// ignored if the claim has already saved one with a higher number. Must not be negative.
-	CheckpointSequence int64 `protobuf:"varint,7,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
-	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
-	// the stored text, and empty clears it.
-	Progress *string `protobuf:"bytes,8,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	// Code by which operators can filter, at most 255 bytes, stored as reason_code. The SDKs send
 	// "decode_error" for a payload that they cannot decode. The server's own codes, "unhandled" and
 	// "result_dropped", are refused.
@@ -1168,27 +1129,6 @@ func (x *RetryRequest) GetDelayMs() int64 {
 func (x *RetryRequest) GetError() string {
 	if x != nil {
 		return x.Error
-	}
-	return ""
-}
-
-func (x *RetryRequest) GetCheckpoint() []byte {
-	if x != nil {
-		return x.Checkpoint
-	}
-	return nil
-}
-
-func (x *RetryRequest) GetCheckpointSequence() int64 {
-	if x != nil {
-		return x.CheckpointSequence
-	}
-	return 0
-}
-
-func (x *RetryRequest) GetProgress() string {
-	if x != nil && x.Progress != nil {
-		return *x.Progress
 	}
 	return ""
 }
@@ -1422,15 +1362,6 @@ type ReleaseRequest struct {
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
 	// Delay before the message becomes claimable again, in milliseconds.
 	DelayMs int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
-	// State from which a later attempt resumes, at most 16 KiB. It is delivered with the next claim.
-	// Unset keeps the stored checkpoint, and empty clears it.
-	Checkpoint []byte `protobuf:"bytes,5,opt,name=checkpoint,proto3,oneof" json:"checkpoint,omitempty"`
-	// Orders the checkpoints of one claim, because calls can arrive out of order. The checkpoint is
-	// ignored if the claim has already saved one with a higher number. Must not be negative.
-	CheckpointSequence int64 `protobuf:"varint,6,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
-	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
-	// the stored text, and empty clears it.
-	Progress *string `protobuf:"bytes,7,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	// Why this worker cannot handle the message, such as that it does not know the task. The message
 	// shows the text in its last_error, with the reason code "unhandled", and the server chooses the
 	// delay. From an hour after the message was first found unhandled, the call has the effect of
@@ -1496,27 +1427,6 @@ func (x *ReleaseRequest) GetDelayMs() int64 {
 		return x.DelayMs
 	}
 	return 0
-}
-
-func (x *ReleaseRequest) GetCheckpoint() []byte {
-	if x != nil {
-		return x.Checkpoint
-	}
-	return nil
-}
-
-func (x *ReleaseRequest) GetCheckpointSequence() int64 {
-	if x != nil {
-		return x.CheckpointSequence
-	}
-	return 0
-}
-
-func (x *ReleaseRequest) GetProgress() string {
-	if x != nil && x.Progress != nil {
-		return *x.Progress
-	}
-	return ""
 }
 
 func (x *ReleaseRequest) GetUnhandledError() string {
@@ -2202,20 +2112,13 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x10cancel_requested\x18\x03 \x01(\bR\x0fcancelRequested\x12;\n" +
 	"\vserver_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"serverTime\x12!\n" +
-	"\flease_capped\x18\x05 \x01(\bR\vleaseCapped\"\xf9\x01\n" +
+	"\flease_capped\x18\x05 \x01(\bR\vleaseCapped\"f\n" +
 	"\tRenewItem\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1f\n" +
 	"\vclaim_token\x18\x02 \x01(\tR\n" +
 	"claimToken\x12\x19\n" +
-	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x12#\n" +
-	"\n" +
-	"checkpoint\x18\x04 \x01(\fH\x00R\n" +
-	"checkpoint\x88\x01\x01\x12/\n" +
-	"\x13checkpoint_sequence\x18\x05 \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
-	"\bprogress\x18\x06 \x01(\tH\x01R\bprogress\x88\x01\x01B\r\n" +
-	"\v_checkpointB\v\n" +
-	"\t_progress\"\xc0\x01\n" +
+	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\"\xc0\x01\n" +
 	"\vRenewResult\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1f\n" +
@@ -2246,7 +2149,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\rcomplete_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\fcompleteTime\x121\n" +
 	"\x15follow_up_message_ids\x18\x03 \x03(\tR\x12followUpMessageIds\x12;\n" +
 	"\vserver_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\xdb\x02\n" +
+	"serverTime\"\xc8\x01\n" +
 	"\fRetryRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
@@ -2254,17 +2157,10 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\vclaim_token\x18\x03 \x01(\tR\n" +
 	"claimToken\x12\x1e\n" +
 	"\bdelay_ms\x18\x04 \x01(\x03H\x00R\adelayMs\x88\x01\x01\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\x12#\n" +
-	"\n" +
-	"checkpoint\x18\x06 \x01(\fH\x01R\n" +
-	"checkpoint\x88\x01\x01\x12/\n" +
-	"\x13checkpoint_sequence\x18\a \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
-	"\bprogress\x18\b \x01(\tH\x02R\bprogress\x88\x01\x01\x12\x1f\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1f\n" +
 	"\vreason_code\x18\t \x01(\tR\n" +
 	"reasonCodeB\v\n" +
-	"\t_delay_msB\r\n" +
-	"\v_checkpointB\v\n" +
-	"\t_progress\"\xee\x01\n" +
+	"\t_delay_ms\"\xee\x01\n" +
 	"\rRetryResponse\x124\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x1a.queuebox.v1.SettleOutcomeR\aoutcome\x12A\n" +
 	"\x0eavailable_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\ravailableTime\x12'\n" +
@@ -2283,22 +2179,15 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x12DeadLetterResponse\x12'\n" +
 	"\x0falready_settled\x18\x01 \x01(\bR\x0ealreadySettled\x12;\n" +
 	"\vserver_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\xbd\x02\n" +
+	"serverTime\"\xaa\x01\n" +
 	"\x0eReleaseRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x02 \x01(\tR\tmessageId\x12\x1f\n" +
 	"\vclaim_token\x18\x03 \x01(\tR\n" +
 	"claimToken\x12\x19\n" +
-	"\bdelay_ms\x18\x04 \x01(\x03R\adelayMs\x12#\n" +
-	"\n" +
-	"checkpoint\x18\x05 \x01(\fH\x00R\n" +
-	"checkpoint\x88\x01\x01\x12/\n" +
-	"\x13checkpoint_sequence\x18\x06 \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
-	"\bprogress\x18\a \x01(\tH\x01R\bprogress\x88\x01\x01\x12'\n" +
-	"\x0funhandled_error\x18\b \x01(\tR\x0eunhandledErrorB\r\n" +
-	"\v_checkpointB\v\n" +
-	"\t_progress\"\xf0\x01\n" +
+	"\bdelay_ms\x18\x04 \x01(\x03R\adelayMs\x12'\n" +
+	"\x0funhandled_error\x18\b \x01(\tR\x0eunhandledError\"\xf0\x01\n" +
 	"\x0fReleaseResponse\x12'\n" +
 	"\x0falready_settled\x18\x01 \x01(\bR\x0ealreadySettled\x124\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x1a.queuebox.v1.SettleOutcomeR\aoutcome\x12A\n" +
@@ -2497,13 +2386,11 @@ func file_queuebox_v1_worker_service_proto_init() {
 	file_queuebox_v1_message_proto_init()
 	file_queuebox_v1_producer_service_proto_init()
 	file_queuebox_v1_worker_service_proto_msgTypes[3].OneofWrappers = []any{}
-	file_queuebox_v1_worker_service_proto_msgTypes[5].OneofWrappers = []any{}
 	file_queuebox_v1_worker_service_proto_msgTypes[6].OneofWrappers = []any{
 		(*RenewResult_Renewed)(nil),
 		(*RenewResult_Error)(nil),
 	}
 	file_queuebox_v1_worker_service_proto_msgTypes[11].OneofWrappers = []any{}
-	file_queuebox_v1_worker_service_proto_msgTypes[15].OneofWrappers = []any{}
 	file_queuebox_v1_worker_service_proto_msgTypes[17].OneofWrappers = []any{
 		(*SettleItem_Complete)(nil),
 		(*SettleItem_Retry)(nil),

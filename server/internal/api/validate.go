@@ -396,9 +396,6 @@ func (v *Validator) Checkpoint(c *storage.Checkpoint) {
 	v.Text("progress", c.Progress, storage.MaxProgressBytes)
 }
 
-// CheckpointBytes returns the size of a checkpoint's variable-length fields.
-func CheckpointBytes(c *storage.Checkpoint) int { return len(c.Data) + len(c.Progress) }
-
 func (v *Validator) stringMap(field string, m map[string]string, maxBytes int) {
 	if len(m) > MaxAttributes {
 		v.Invalid(field, "has %d entries; at most %d are allowed", len(m), MaxAttributes)

@@ -216,7 +216,7 @@ func TestGroups_ReferenceFindsAMemberOfTheDefaultGroup(t *testing.T) {
 }
 
 // Rules: CP1
-func TestGroups_WaitReturnsProgressFromAStream(t *testing.T) {
+func TestGroups_WaitReturnsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := replicatest.New(t)
 		h.Add(1)
@@ -227,8 +227,8 @@ func TestGroups_WaitReturnsProgressFromAStream(t *testing.T) {
 		}()
 		synctest.Wait()
 		renewal := broker.Renewal{Claim: claim, Checkpoint: storage.Checkpoint{Progress: "half", HasProgress: true}}
-		resp := h.OpenPipe(access.Caller{}).RoundTrip(&broker.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []broker.Renewal{renewal}})
-		require.NoError(t, resp.Renewed.Items[0].Err)
+		_, err := h.Renew(t.Context(), access.Caller{}, "q", []broker.Renewal{renewal})
+		require.NoError(t, err)
 		require.Equal(t, "half", (<-done).Progress)
 	})
 }

@@ -40,8 +40,6 @@ type Settlement struct {
 	// FollowUps are enqueued in the same transaction as a completion. They inherit the message's group
 	// and batch.
 	FollowUps []storage.NewMessage
-	// Checkpoint is saved by a retry or release.
-	Checkpoint storage.Checkpoint
 	// ExistingQueuesOnly makes the settlement fail instead of creating the queue of a follow-up.
 	ExistingQueuesOnly bool
 	// UnlimitedFollowUps exempts the follow-ups from max_messages and from the principal's limits.
@@ -108,7 +106,7 @@ func checkSettlementCounts(v *api.Validator, list string, ss []Settlement) {
 
 func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.Settlement {
 	out := storage.Settlement{
-		Action: s.Action, Delay: s.Delay, ReasonCode: s.ReasonCode, Result: s.Result, FollowUps: s.FollowUps, Checkpoint: s.Checkpoint,
+		Action: s.Action, Delay: s.Delay, ReasonCode: s.ReasonCode, Result: s.Result, FollowUps: s.FollowUps,
 	}
 	if actionName(s.Action) == "" {
 		v.Invalid("action", "is required; set one of complete, retry, dead_letter or release")
@@ -120,7 +118,6 @@ func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.
 	v.Messages("follow_ups", s.FollowUps, maxPayload)
 	v.Delay("delay_ms", s.Delay)
 	v.Name("reason_code", s.ReasonCode)
-	v.Checkpoint(&s.Checkpoint)
 	out.Error = v.ErrorText("error", s.Error)
 	out.HasDelay = s.HasDelay || s.Delay != 0 || s.Action == storage.ActionRelease
 
@@ -132,8 +129,6 @@ func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.
 	only("result", len(s.Result) > 0, storage.ActionComplete)
 	only("follow_ups", len(s.FollowUps) > 0, storage.ActionComplete)
 	only("delay_ms", out.HasDelay, storage.ActionRetry, storage.ActionRelease)
-	only("checkpoint", s.Checkpoint.HasData, storage.ActionRetry, storage.ActionRelease)
-	only("progress", s.Checkpoint.HasProgress, storage.ActionRetry, storage.ActionRelease)
 	only("error", s.Error != "", storage.ActionRetry, storage.ActionDeadLetter)
 	only("reason_code", s.ReasonCode != "", storage.ActionRetry, storage.ActionDeadLetter)
 	only("result_error", s.ResultError != "", storage.ActionComplete)

@@ -19,8 +19,8 @@ const (
 	smallRequest = 256 << 10
 )
 
-// streamMemory limits the memory held by the pending requests of all streams. With its
-// checkpoints, one request can have 16 MiB.
+// streamMemory limits the memory held by the pending requests of all streams. A request can be
+// large, because its ids and tokens have not been validated yet.
 //
 // When usage reaches half the limit, streams stop reading requests, which
 // applies backpressure to workers. (See [streamAccount.wait] for an exception.) The other half is
@@ -161,7 +161,7 @@ func requestBytes(rs []Renewal) int64 {
 	}
 	n := requestOverhead + len(rs)*itemOverhead
 	for i := range rs {
-		n += len(rs[i].Claim.MessageID) + len(rs[i].Claim.Token) + api.CheckpointBytes(&rs[i].Checkpoint)
+		n += len(rs[i].Claim.MessageID) + len(rs[i].Claim.Token)
 	}
 	return int64(n)
 }

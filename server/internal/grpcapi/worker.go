@@ -33,7 +33,7 @@ func (s *workerService) Claim(ctx context.Context, req *queueboxv1.ClaimRequest)
 
 func (s *workerService) Renew(ctx context.Context, req *queueboxv1.RenewRequest) (*queueboxv1.RenewResponse, error) {
 	res, err := s.broker.Renew(ctx, s.caller(ctx), req.GetQueue(), []broker.Renewal{{
-		Claim: fromClaim(req), Lease: fromMillis(req.GetLeaseMs()), Checkpoint: fromCheckpoint(req, req.Progress != nil),
+		Claim: fromClaim(req), Lease: fromMillis(req.GetLeaseMs()), Checkpoint: fromCheckpoint(req),
 	}})
 	if err != nil {
 		return nil, err
@@ -110,23 +110,17 @@ func fromClaim(r claimFields) api.ClaimRef {
 	return api.ClaimRef{MessageID: r.GetMessageId(), Token: r.GetClaimToken()}
 }
 
-type checkpointFields interface {
-	GetCheckpoint() []byte
-	GetCheckpointSequence() int64
-	GetProgress() string
-}
-
 // fromCheckpoint relies on protobuf to decode an optional bytes field that is set but empty as an
 // empty slice that is not nil.
-func fromCheckpoint(r checkpointFields, hasProgress bool) storage.Checkpoint {
+func fromCheckpoint(r *queueboxv1.RenewRequest) storage.Checkpoint {
 	return storage.Checkpoint{
 		Data: r.GetCheckpoint(), HasData: r.GetCheckpoint() != nil, Sequence: r.GetCheckpointSequence(),
-		Progress: r.GetProgress(), HasProgress: hasProgress,
+		Progress: r.GetProgress(), HasProgress: r.Progress != nil,
 	}
 }
 
 func fromRenewal(r *queueboxv1.RenewItem) broker.Renewal {
-	return broker.Renewal{Claim: fromClaim(r), Lease: fromMillis(r.GetLeaseMs()), Checkpoint: fromCheckpoint(r, r.Progress != nil)}
+	return broker.Renewal{Claim: fromClaim(r), Lease: fromMillis(r.GetLeaseMs())}
 }
 
 func fromComplete(r *queueboxv1.CompleteRequest) broker.Settlement {
@@ -140,7 +134,7 @@ func fromRetry(r *queueboxv1.RetryRequest) broker.Settlement {
 	return broker.Settlement{
 		Action: storage.ActionRetry, Queue: r.GetQueue(), Claim: fromClaim(r),
 		Delay: fromMillis(r.GetDelayMs()), HasDelay: r.DelayMs != nil,
-		ReasonCode: r.GetReasonCode(), Error: r.GetError(), Checkpoint: fromCheckpoint(r, r.Progress != nil),
+		ReasonCode: r.GetReasonCode(), Error: r.GetError(),
 	}
 }
 
@@ -154,7 +148,7 @@ func fromDeadLetter(r *queueboxv1.DeadLetterRequest) broker.Settlement {
 func fromRelease(r *queueboxv1.ReleaseRequest) broker.Settlement {
 	return broker.Settlement{
 		Action: storage.ActionRelease, Queue: r.GetQueue(), Claim: fromClaim(r),
-		Delay: fromMillis(r.GetDelayMs()), UnhandledError: r.GetUnhandledError(), Checkpoint: fromCheckpoint(r, r.Progress != nil),
+		Delay: fromMillis(r.GetDelayMs()), UnhandledError: r.GetUnhandledError(),
 	}
 }
 

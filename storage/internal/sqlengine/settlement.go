@@ -193,17 +193,17 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 			continue
 		case storage.OutcomeDead, storage.OutcomeCancelled:
 			state := core.StateAfter(d.outcome)
-			dead = append(dead, withCheckpoint(c.s.engine.Values, []any{
+			dead = append(dead, []any{
 				id, it.Ref.QueueID, token, state, d.reason, it.Action, nullText(it.Error), it.ReasonCode,
-			}, core.SettledCheckpoint(it)))
+			})
 			finished = append(finished, id)
 			if d.isHead() && state == storage.StateDead {
 				heads = append(heads, deadHead{keyID: d.key.Int64, ref: it.Ref})
 			}
 		default:
-			pending = append(pending, withCheckpoint(c.s.engine.Values, []any{
+			pending = append(pending, []any{
 				id, it.Ref.QueueID, token, jsonTime(d.available), it.Action, nullText(it.Error), it.ReasonCode,
-			}, core.SettledCheckpoint(it)))
+			})
 		}
 		var available any
 		if !d.available.IsZero() {

@@ -94,8 +94,7 @@ UPDATE m
 SET lease_end = CASE WHEN j.max_attempt_us = 0 OR e.wanted <= e.deadline OR e.wanted <= m.lease_end THEN e.wanted
         WHEN e.deadline > m.lease_end THEN e.deadline ELSE m.lease_end END,
     lease_us = l.lease_us{{if eq . "checkpoint"}},
-    {{save_checkpoint}},
-    {{save_sequence}}{{end}}
+    {{save_checkpoint}}{{end}}
 FROM {{renewal_list (print .)}}
 INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 CROSS APPLY (SELECT CASE WHEN j.lease_us > 0 THEN j.lease_us

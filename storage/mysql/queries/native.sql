@@ -78,8 +78,7 @@ SET m.lease_end = LEAST({{now}} + INTERVAL (CASE WHEN j.lease_us > 0 THEN j.leas
             CAST('9999-12-31' AS DATETIME(6)))),
     m.lease_us = CASE WHEN j.lease_us > 0 THEN j.lease_us
         WHEN j.max_us > 0 THEN LEAST(m.lease_us, j.max_us) ELSE m.lease_us END{{if eq . "checkpoint"}},
-    {{save_checkpoint}},
-    {{save_sequence}}{{end}}
+    {{save_checkpoint}}{{end}}
 WHERE m.queue_id = j.queue_id
   AND m.state = {{state.processing}}
   AND m.token = UNHEX(j.token)

@@ -10,13 +10,10 @@
 -- Indexes: message_pkey, queue_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.token, u.action, u.delay_us, u.error, u.reason_code, u.result,
-        m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.replaced,
-        {{accepted_checkpoint}}
+        m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.replaced
     FROM unnest(:queue_ids::bigint[], :positions::bigint[], :tokens::uuid[],
-            :actions::smallint[], :delays_us::bigint[], :errors::text[], :reason_codes::text[], :results::bytea[],
-            :checkpoints::bytea[], :checkpoint_sequences::bigint[], :progress::text[])
-        WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result,
-            checkpoint_data, checkpoint_sequence, progress, ord)
+            :actions::smallint[], :delays_us::bigint[], :errors::text[], :reason_codes::text[], :results::bytea[])
+        WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result, ord)
     JOIN queuebox.message m ON {{join_message "u"}}
         AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
@@ -66,7 +63,6 @@ returned AS (
         reason_code = CASE WHEN d.sets_error OR m.reason_code = 'unhandled' THEN d.reason_code ELSE m.reason_code END,
         attempt_history = CASE WHEN d.action = {{action.retry}}
             THEN {{append_attempt (print failure.retried) "d.now" "d.error"}} ELSE m.attempt_history END,
-        {{save_checkpoint "d"}},
         token = NULL, lease_end = NULL, lease_ms = NULL
     FROM decided d
     WHERE {{join_message "d"}} AND d.outcome IN ({{outcome.retried}}, {{outcome.released}})
@@ -79,7 +75,6 @@ removed AS (
     RETURNING d.action, d.outcome AS decided, d.dead_reason, d.now, d.result, m.*,
         CASE WHEN d.sets_error THEN d.error ELSE m.last_error END AS new_error,
         CASE WHEN d.sets_error THEN d.reason_code ELSE m.reason_code END AS new_code,
-        d.new_checkpoint, d.new_progress, {{new_wire_bytes "d"}} AS new_wire_bytes,
         CASE WHEN d.action IN ({{action.retry}}, {{action.dead_letter}})
             THEN {{append_attempt "d.action" "d.now" "d.error"}} ELSE m.attempt_history END AS new_history
 ),
@@ -95,13 +90,12 @@ completed AS (
     WHERE r.decided = {{outcome.completed}}
 ),
 dead AS (
-    INSERT INTO queuebox.dead ({{fixed_columns}}, progress, checkpoint_data, attempt_history,
+    INSERT INTO queuebox.dead ({{copied_columns}}, attempt_history,
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
         state, action, dead_reason, last_error, reason_code, ordering_key, group_key)
-    SELECT {{fixed_columns "r"}},
-        coalesce(r.new_progress, r.progress), coalesce(r.new_checkpoint, r.checkpoint_data), r.new_history,
+    SELECT {{copied_columns "r"}}, r.new_history,
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
-        r.new_wire_bytes, CASE r.decided WHEN {{outcome.cancelled}} THEN {{state.cancelled}} ELSE {{state.dead}} END,
+        r.wire_bytes, CASE r.decided WHEN {{outcome.cancelled}} THEN {{state.cancelled}} ELSE {{state.dead}} END,
         r.action, r.dead_reason, r.new_error, r.new_code, {{key_name "r"}}, r.group_key
     FROM removed r
     WHERE r.decided IN ({{outcome.dead}}, {{outcome.cancelled}})
@@ -198,7 +192,7 @@ SELECT clock_timestamp() AS now, (SELECT j.now FROM checked j) AS settle_time, c
 FROM removed r
 
 -- name: complete_ordered
--- Variant of "complete" for messages with odd positions, run after lock_keys. It also promotes the
+-- Variant of "complete" for keyed messages, run after lock_keys. It also promotes the
 -- next message of each key (promote_next) and returns the queues with a new head. :reports is false
 -- if the transaction will lock no group. A key whose next message is a member is then woken and
 -- returned instead.

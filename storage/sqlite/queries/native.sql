@@ -59,7 +59,7 @@ UPDATE message AS m NOT INDEXED
 SET lease_end = min({{now}} + {{renewed_lease}},
         iif(j.max_attempt_us > 0, max(m.lease_end, m.claim_time + j.max_attempt_us), 1 << 62)),
     lease_us = {{renewed_lease}}{{if eq . "checkpoint"}},
-    {{print save_checkpoint ",\n    " save_sequence | replace `(^|,\s+)m\.(\w+ = )` "$1$2"}}{{end}}
+    {{save_checkpoint | replace `(^|,\s+)m\.(\w+ = )` "$1$2"}}{{end}}
 FROM {{renewal_list (print .)}}
 WHERE m.id = j.id AND m.queue_id = j.queue_id
   AND m.state = {{state.processing}}

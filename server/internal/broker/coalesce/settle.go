@@ -101,7 +101,7 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 	size := weight{}
 	for i := range items {
 		it := &items[i]
-		size = size.plus(weight{1, int64(len(it.Result) + len(it.Error) + len(it.Checkpoint.Data))})
+		size = size.plus(weight{1, int64(len(it.Result) + len(it.Error))})
 		for k := range it.FollowUps {
 			size = size.plus(weight{1, it.FollowUps[k].WireBytes})
 		}

@@ -86,7 +86,7 @@ func (x *exercise) claims(ctx context.Context, q storage.Queue) {
 	}
 	x.settleAs(ctx, c[0], completion, storage.ItemApplied)
 	x.settleAs(ctx, c[0], completion, storage.ItemAlreadySettled)
-	x.settleAs(ctx, c[1], storage.Settlement{Action: storage.ActionRetry, Checkpoint: saved}, storage.ItemApplied)
+	x.settleAs(ctx, c[1], storage.Settlement{Action: storage.ActionRetry}, storage.ItemApplied)
 	x.renew(ctx, c[1], storage.Checkpoint{}, storage.ItemSettled)
 	x.renew(ctx, storage.Claimed{Message: c[1].Message, Token: c[0].Token}, storage.Checkpoint{}, storage.ItemLost)
 	x.settle(ctx, c[2], storage.ActionDeadLetter)

@@ -33,15 +33,12 @@ m.wire_bytes + CASE WHEN j.checkpoint_bytes IS NULL OR ({{checkpoint_is_stale}})
 
 -- part: save_checkpoint
 -- The assignments that save a checkpoint. On MySQL an assignment may see the earlier ones, so each
--- column is assigned after its last use, and the token must not be cleared before these.
+-- column is assigned after its last use. The sequence number is stored with the claim's token, so a
+-- new claim need not reset it.
 m.wire_bytes = {{new_wire_bytes}},
     m.progress = {{new_progress}},
-    m.checkpoint_data = {{new_checkpoint}}
-
--- part: save_sequence
--- Follows save_checkpoint if the claim continues. The number is stored with the claim's token, so a
--- new claim need not reset it.
-m.checkpoint_sequence = CASE WHEN j.checkpoint_bytes IS NULL OR ({{checkpoint_is_stale}})
+    m.checkpoint_data = {{new_checkpoint}},
+    m.checkpoint_sequence = CASE WHEN j.checkpoint_bytes IS NULL OR ({{checkpoint_is_stale}})
         THEN m.checkpoint_sequence ELSE j.checkpoint_sequence END,
     m.checkpoint_claim = CASE WHEN j.checkpoint_bytes IS NULL THEN m.checkpoint_claim ELSE m.token END
 

@@ -58,20 +58,18 @@ WHERE id = :id AND queue_id = :queue_id
 -- action, error and reason code. A release keeps the previous error and reason code. The caller has
 -- locked the rows in an earlier statement and retries the transaction if any claim has been lost.
 -- message_delete deletes the original rows in the same transaction.
-INSERT INTO queuebox.dead ({{fixed_columns}}, progress, checkpoint_data, attempt_history,
+INSERT INTO queuebox.dead ({{copied_columns}}, attempt_history,
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key, group_key)
-SELECT {{fixed_columns "m"}},
-    {{new_progress}},
-    {{new_checkpoint}},
+SELECT {{copied_columns "m"}},
     CASE WHEN j.action = {{action.release}} THEN m.attempt_history
         ELSE {{append_attempt "j.action" ":now" "j.error"}} END,
     m.id, j.state, :now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.neg_priority, m.attempt,
-    m.max_attempts, {{new_wire_bytes}},
+    m.max_attempts, m.wire_bytes,
     CASE WHEN j.action = {{action.release}} THEN m.last_error ELSE {{as_text "j.error"}} END,
     CASE WHEN j.action = {{action.release}} THEN m.reason_code ELSE {{as_text "j.reason_code"}} END,
     {{key_name}}, m.group_key
-FROM {{list (print "id bigint, queue_id bigint, token token, state int, reason int, action int, error long_text, reason_code text, " checkpoint_list)}}
+FROM {{list "id bigint, queue_id bigint, token token, state int, reason int, action int, error long_text, reason_code text"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "held"}}
     ON m.id = j.id AND m.queue_id = j.queue_id
 WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.lease_end > {{now}}
@@ -84,7 +82,6 @@ WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.
 UPDATE m
 SET m.attempt_history = CASE WHEN j.action = {{action.retry}}
         THEN {{append_attempt failure.retried ":now" "j.error"}} ELSE m.attempt_history END,
-    {{save_checkpoint}},
     m.state = {{state.pending}}, m.ready_time = j.available,
     m.stage = CASE WHEN j.available > :now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
     m.attempt = m.attempt - CASE WHEN j.action = {{action.release}} THEN 1 ELSE 0 END,
@@ -92,7 +89,7 @@ SET m.attempt_history = CASE WHEN j.action = {{action.retry}}
     m.reason_code = CASE WHEN j.action = {{action.retry}} OR REPLACE(m.reason_code, ' ', '_') = 'unhandled'
         THEN {{as_text "j.reason_code"}} ELSE m.reason_code END,
     m.token = NULL, m.lease_end = NULL, m.lease_us = NULL
-FROM {{list (print "id bigint, queue_id bigint, token token, available time, action int, error long_text, reason_code text, " checkpoint_list)}}
+FROM {{list "id bigint, queue_id bigint, token token, available time, action int, error long_text, reason_code text"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "write"}}
     ON m.id = j.id AND m.queue_id = j.queue_id
 WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.lease_end > {{now}}

@@ -118,20 +118,14 @@ class RenewResponse(_message.Message):
     def __init__(self, lease_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_remaining_ms: _Optional[int] = ..., cancel_requested: bool = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_capped: bool = ...) -> None: ...
 
 class RenewItem(_message.Message):
-    __slots__ = ("message_id", "claim_token", "lease_ms", "checkpoint", "checkpoint_sequence", "progress")
+    __slots__ = ("message_id", "claim_token", "lease_ms")
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
-    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
-    CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
-    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     message_id: str
     claim_token: str
     lease_ms: int
-    checkpoint: bytes
-    checkpoint_sequence: int
-    progress: str
-    def __init__(self, message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., lease_ms: _Optional[int] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ...) -> None: ...
+    def __init__(self, message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., lease_ms: _Optional[int] = ...) -> None: ...
 
 class RenewResult(_message.Message):
     __slots__ = ("message_id", "claim_token", "renewed", "error")
@@ -190,26 +184,20 @@ class CompleteResponse(_message.Message):
     def __init__(self, already_settled: bool = ..., complete_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., follow_up_message_ids: _Optional[_Iterable[str]] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class RetryRequest(_message.Message):
-    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "error", "checkpoint", "checkpoint_sequence", "progress", "reason_code")
+    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "error", "reason_code")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
-    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
-    CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
-    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     queue: str
     message_id: str
     claim_token: str
     delay_ms: int
     error: str
-    checkpoint: bytes
-    checkpoint_sequence: int
-    progress: str
     reason_code: str
-    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ..., reason_code: _Optional[str] = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ..., reason_code: _Optional[str] = ...) -> None: ...
 
 class RetryResponse(_message.Message):
     __slots__ = ("outcome", "available_time", "already_settled", "server_time")
@@ -246,24 +234,18 @@ class DeadLetterResponse(_message.Message):
     def __init__(self, already_settled: bool = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class ReleaseRequest(_message.Message):
-    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "checkpoint", "checkpoint_sequence", "progress", "unhandled_error")
+    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "unhandled_error")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
-    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
-    CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
-    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     UNHANDLED_ERROR_FIELD_NUMBER: _ClassVar[int]
     queue: str
     message_id: str
     claim_token: str
     delay_ms: int
-    checkpoint: bytes
-    checkpoint_sequence: int
-    progress: str
     unhandled_error: str
-    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ..., unhandled_error: _Optional[str] = ...) -> None: ...
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., unhandled_error: _Optional[str] = ...) -> None: ...
 
 class ReleaseResponse(_message.Message):
     __slots__ = ("already_settled", "outcome", "available_time", "server_time")

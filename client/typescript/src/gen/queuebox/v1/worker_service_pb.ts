@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file queuebox/v1/worker_service.proto.
  */
 export const file_queuebox_v1_worker_service: GenFile = /*@__PURE__*/
-  fileDesc("CiBxdWV1ZWJveC92MS93b3JrZXJfc2VydmljZS5wcm90bxILcXVldWVib3gudjEijgEKDENsYWltUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIQCghsZWFzZV9tcxgCIAEoAxIUCgxtYXhfbWVzc2FnZXMYAyABKAUSDwoHd2FpdF9tcxgEIAEoAxIRCgl3b3JrZXJfaWQYBSABKAkSEAoIY2xhaW1faWQYBiABKAkSEQoJbWF4X2J5dGVzGAcgASgDIp8BCg5DbGFpbWVkTWVzc2FnZRIlCgdtZXNzYWdlGAEgASgLMhQucXVldWVib3gudjEuTWVzc2FnZRITCgtjbGFpbV90b2tlbhgCIAEoCRI1ChFsZWFzZV9leHBpcmVfdGltZRgDIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASGgoSbGVhc2VfcmVtYWluaW5nX21zGAQgASgDIrEBCg1DbGFpbVJlc3BvbnNlEi0KCG1lc3NhZ2VzGAEgAygLMhsucXVldWVib3gudjEuQ2xhaW1lZE1lc3NhZ2USLgoMZW1wdHlfcmVhc29uGAIgASgOMhgucXVldWVib3gudjEuRW1wdHlSZWFzb24SEAoIcmVwbGF5ZWQYAyABKAgSLwoLc2VydmVyX3RpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIsEBCgxSZW5ld1JlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRITCgtjbGFpbV90b2tlbhgDIAEoCRIQCghsZWFzZV9tcxgEIAEoAxIXCgpjaGVja3BvaW50GAUgASgMSACIAQESGwoTY2hlY2twb2ludF9zZXF1ZW5jZRgGIAEoAxIVCghwcm9ncmVzcxgHIAEoCUgBiAEBQg0KC19jaGVja3BvaW50QgsKCV9wcm9ncmVzcyLDAQoNUmVuZXdSZXNwb25zZRI1ChFsZWFzZV9leHBpcmVfdGltZRgBIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASGgoSbGVhc2VfcmVtYWluaW5nX21zGAIgASgDEhgKEGNhbmNlbF9yZXF1ZXN0ZWQYAyABKAgSLwoLc2VydmVyX3RpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEhQKDGxlYXNlX2NhcHBlZBgFIAEoCCKvAQoJUmVuZXdJdGVtEhIKCm1lc3NhZ2VfaWQYASABKAkSEwoLY2xhaW1fdG9rZW4YAiABKAkSEAoIbGVhc2VfbXMYAyABKAMSFwoKY2hlY2twb2ludBgEIAEoDEgAiAEBEhsKE2NoZWNrcG9pbnRfc2VxdWVuY2UYBSABKAMSFQoIcHJvZ3Jlc3MYBiABKAlIAYgBAUINCgtfY2hlY2twb2ludEILCglfcHJvZ3Jlc3MimQEKC1JlbmV3UmVzdWx0EhIKCm1lc3NhZ2VfaWQYASABKAkSEwoLY2xhaW1fdG9rZW4YAiABKAkSLQoHcmVuZXdlZBgDIAEoCzIaLnF1ZXVlYm94LnYxLlJlbmV3UmVzcG9uc2VIABInCgVlcnJvchgEIAEoCzIWLnF1ZXVlYm94LnYxLkl0ZW1FcnJvckgAQgkKB291dGNvbWUioAEKD0NvbXBsZXRlUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEhMKC2NsYWltX3Rva2VuGAMgASgJEg4KBnJlc3VsdBgEIAEoDBIvCgpmb2xsb3dfdXBzGAUgAygLMhsucXVldWVib3gudjEuRW5xdWV1ZVJlcXVlc3QSFAoMcmVzdWx0X2Vycm9yGAYgASgJIvcBCgxSZXRyeVJlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRITCgtjbGFpbV90b2tlbhgDIAEoCRIVCghkZWxheV9tcxgEIAEoA0gAiAEBEg0KBWVycm9yGAUgASgJEhcKCmNoZWNrcG9pbnQYBiABKAxIAYgBARIbChNjaGVja3BvaW50X3NlcXVlbmNlGAcgASgDEhUKCHByb2dyZXNzGAggASgJSAKIAQESEwoLcmVhc29uX2NvZGUYCSABKAlCCwoJX2RlbGF5X21zQg0KC19jaGVja3BvaW50QgsKCV9wcm9ncmVzcyJvChFEZWFkTGV0dGVyUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEhMKC2NsYWltX3Rva2VuGAMgASgJEhMKC3JlYXNvbl9jb2RlGAQgASgJEg0KBWVycm9yGAUgASgJItwBCg5SZWxlYXNlUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEhMKC2NsYWltX3Rva2VuGAMgASgJEhAKCGRlbGF5X21zGAQgASgDEhcKCmNoZWNrcG9pbnQYBSABKAxIAIgBARIbChNjaGVja3BvaW50X3NlcXVlbmNlGAYgASgDEhUKCHByb2dyZXNzGAcgASgJSAGIAQESFwoPdW5oYW5kbGVkX2Vycm9yGAggASgJQg0KC19jaGVja3BvaW50QgsKCV9wcm9ncmVzcyLbAQoKU2V0dGxlSXRlbRIwCghjb21wbGV0ZRgBIAEoCzIcLnF1ZXVlYm94LnYxLkNvbXBsZXRlUmVxdWVzdEgAEioKBXJldHJ5GAIgASgLMhkucXVldWVib3gudjEuUmV0cnlSZXF1ZXN0SAASNQoLZGVhZF9sZXR0ZXIYAyABKAsyHi5xdWV1ZWJveC52MS5EZWFkTGV0dGVyUmVxdWVzdEgAEi4KB3JlbGVhc2UYBCABKAsyGy5xdWV1ZWJveC52MS5SZWxlYXNlUmVxdWVzdEgAQggKBmFjdGlvbiKqAgoMU2V0dGxlUmVzdWx0EhIKCm1lc3NhZ2VfaWQYASABKAkSEwoLY2xhaW1fdG9rZW4YAiABKAkSKwoHb3V0Y29tZRgDIAEoDjIaLnF1ZXVlYm94LnYxLlNldHRsZU91dGNvbWUSFwoPYWxyZWFkeV9zZXR0bGVkGAQgASgIEiUKBWVycm9yGAUgASgLMhYucXVldWVib3gudjEuSXRlbUVycm9yEjIKDmF2YWlsYWJsZV90aW1lGAYgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIxCg1jb21wbGV0ZV90aW1lGAcgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIdChVmb2xsb3dfdXBfbWVzc2FnZV9pZHMYCCADKAkiPAoSQmF0Y2hTZXR0bGVSZXF1ZXN0EiYKBWl0ZW1zGAEgAygLMhcucXVldWVib3gudjEuU2V0dGxlSXRlbSJyChNCYXRjaFNldHRsZVJlc3BvbnNlEioKB3Jlc3VsdHMYASADKAsyGS5xdWV1ZWJveC52MS5TZXR0bGVSZXN1bHQSLwoLc2VydmVyX3RpbWUYAiABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIncKEEhlYXJ0YmVhdFJlcXVlc3QSEAoIc2VxdWVuY2UYASABKAMSDQoFcXVldWUYAiABKAkSKAoIcmVuZXdhbHMYBCADKAsyFi5xdWV1ZWJveC52MS5SZW5ld0l0ZW0SGAoQcmVsZWFzZV9vbl9jbG9zZRgFIAEoCCLBAQoRSGVhcnRiZWF0UmVzcG9uc2USEAoIc2VxdWVuY2UYASABKAMSKQoHcmVzdWx0cxgCIAMoCzIYLnF1ZXVlYm94LnYxLlJlbmV3UmVzdWx0EiwKC3Jldm9jYXRpb25zGAMgAygLMhcucXVldWVib3gudjEuUmV2b2NhdGlvbhIQCghkcmFpbmluZxgEIAEoCBIvCgtzZXJ2ZXJfdGltZRgFIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAiSQoKUmV2b2NhdGlvbhISCgptZXNzYWdlX2lkGAEgASgJEhMKC2NsYWltX3Rva2VuGAIgASgJEhIKCmNsYWltX2xvc3QYAyABKAgqggIKC0VtcHR5UmVhc29uEhwKGEVNUFRZX1JFQVNPTl9VTlNQRUNJRklFRBAAEhsKF0VNUFRZX1JFQVNPTl9OT05FX1JFQURZEAESFwoTRU1QVFlfUkVBU09OX1BBVVNFRBACEiIKHkVNUFRZX1JFQVNPTl9DT05DVVJSRU5DWV9MSU1JVBADEhsKF0VNUFRZX1JFQVNPTl9SQVRFX0xJTUlUEAQSGQoVRU1QVFlfUkVBU09OX0RSQUlOSU5HEAYSHgoaRU1QVFlfUkVBU09OX1FVRVVFX1VOS05PV04QBxIjCh9FTVBUWV9SRUFTT05fREVBRExJTkVfVE9PX1NIT1JUEAgqvQEKDVNldHRsZU91dGNvbWUSHgoaU0VUVExFX09VVENPTUVfVU5TUEVDSUZJRUQQABIcChhTRVRUTEVfT1VUQ09NRV9DT01QTEVURUQQARIaChZTRVRUTEVfT1VUQ09NRV9SRVRSSUVEEAISFwoTU0VUVExFX09VVENPTUVfREVBRBADEhsKF1NFVFRMRV9PVVRDT01FX1JFTEVBU0VEEAQSHAoYU0VUVExFX09VVENPTUVfQ0FOQ0VMTEVEEAUysQIKDVdvcmtlclNlcnZpY2USPgoFQ2xhaW0SGS5xdWV1ZWJveC52MS5DbGFpbVJlcXVlc3QaGi5xdWV1ZWJveC52MS5DbGFpbVJlc3BvbnNlEj4KBVJlbmV3EhkucXVldWVib3gudjEuUmVuZXdSZXF1ZXN0GhoucXVldWVib3gudjEuUmVuZXdSZXNwb25zZRJQCgtCYXRjaFNldHRsZRIfLnF1ZXVlYm94LnYxLkJhdGNoU2V0dGxlUmVxdWVzdBogLnF1ZXVlYm94LnYxLkJhdGNoU2V0dGxlUmVzcG9uc2USTgoJSGVhcnRiZWF0Eh0ucXVldWVib3gudjEuSGVhcnRiZWF0UmVxdWVzdBoeLnF1ZXVlYm94LnYxLkhlYXJ0YmVhdFJlc3BvbnNlKAEwAUJaCg9kZXYucXVldWVib3gudjFQAVo3Z2l0aHViLmNvbS9xdWV1ZWJveC9xdWV1ZWJveC9nZW4vcXVldWVib3gvdjE7cXVldWVib3h2MaoCC1F1ZXVlQm94LlYxYgZwcm90bzM", [file_google_protobuf_timestamp, file_queuebox_v1_message, file_queuebox_v1_producer_service]);
+  fileDesc("CiBxdWV1ZWJveC92MS93b3JrZXJfc2VydmljZS5wcm90bxILcXVldWVib3gudjEijgEKDENsYWltUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIQCghsZWFzZV9tcxgCIAEoAxIUCgxtYXhfbWVzc2FnZXMYAyABKAUSDwoHd2FpdF9tcxgEIAEoAxIRCgl3b3JrZXJfaWQYBSABKAkSEAoIY2xhaW1faWQYBiABKAkSEQoJbWF4X2J5dGVzGAcgASgDIp8BCg5DbGFpbWVkTWVzc2FnZRIlCgdtZXNzYWdlGAEgASgLMhQucXVldWVib3gudjEuTWVzc2FnZRITCgtjbGFpbV90b2tlbhgCIAEoCRI1ChFsZWFzZV9leHBpcmVfdGltZRgDIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASGgoSbGVhc2VfcmVtYWluaW5nX21zGAQgASgDIrEBCg1DbGFpbVJlc3BvbnNlEi0KCG1lc3NhZ2VzGAEgAygLMhsucXVldWVib3gudjEuQ2xhaW1lZE1lc3NhZ2USLgoMZW1wdHlfcmVhc29uGAIgASgOMhgucXVldWVib3gudjEuRW1wdHlSZWFzb24SEAoIcmVwbGF5ZWQYAyABKAgSLwoLc2VydmVyX3RpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIsEBCgxSZW5ld1JlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRITCgtjbGFpbV90b2tlbhgDIAEoCRIQCghsZWFzZV9tcxgEIAEoAxIXCgpjaGVja3BvaW50GAUgASgMSACIAQESGwoTY2hlY2twb2ludF9zZXF1ZW5jZRgGIAEoAxIVCghwcm9ncmVzcxgHIAEoCUgBiAEBQg0KC19jaGVja3BvaW50QgsKCV9wcm9ncmVzcyLDAQoNUmVuZXdSZXNwb25zZRI1ChFsZWFzZV9leHBpcmVfdGltZRgBIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASGgoSbGVhc2VfcmVtYWluaW5nX21zGAIgASgDEhgKEGNhbmNlbF9yZXF1ZXN0ZWQYAyABKAgSLwoLc2VydmVyX3RpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEhQKDGxlYXNlX2NhcHBlZBgFIAEoCCJGCglSZW5ld0l0ZW0SEgoKbWVzc2FnZV9pZBgBIAEoCRITCgtjbGFpbV90b2tlbhgCIAEoCRIQCghsZWFzZV9tcxgDIAEoAyKZAQoLUmVuZXdSZXN1bHQSEgoKbWVzc2FnZV9pZBgBIAEoCRITCgtjbGFpbV90b2tlbhgCIAEoCRItCgdyZW5ld2VkGAMgASgLMhoucXVldWVib3gudjEuUmVuZXdSZXNwb25zZUgAEicKBWVycm9yGAQgASgLMhYucXVldWVib3gudjEuSXRlbUVycm9ySABCCQoHb3V0Y29tZSJJChFCYXRjaFJlbmV3UmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIlCgVpdGVtcxgCIAMoCzIWLnF1ZXVlYm94LnYxLlJlbmV3SXRlbSJwChJCYXRjaFJlbmV3UmVzcG9uc2USKQoHcmVzdWx0cxgBIAMoCzIYLnF1ZXVlYm94LnYxLlJlbmV3UmVzdWx0Ei8KC3NlcnZlcl90aW1lGAIgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCKgAQoPQ29tcGxldGVSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEhIKCm1lc3NhZ2VfaWQYAiABKAkSEwoLY2xhaW1fdG9rZW4YAyABKAkSDgoGcmVzdWx0GAQgASgMEi8KCmZvbGxvd191cHMYBSADKAsyGy5xdWV1ZWJveC52MS5FbnF1ZXVlUmVxdWVzdBIUCgxyZXN1bHRfZXJyb3IYBiABKAkijgEKDFJldHJ5UmVxdWVzdBINCgVxdWV1ZRgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEhMKC2NsYWltX3Rva2VuGAMgASgJEhUKCGRlbGF5X21zGAQgASgDSACIAQESDQoFZXJyb3IYBSABKAkSEwoLcmVhc29uX2NvZGUYCSABKAlCCwoJX2RlbGF5X21zIm8KEURlYWRMZXR0ZXJSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEhIKCm1lc3NhZ2VfaWQYAiABKAkSEwoLY2xhaW1fdG9rZW4YAyABKAkSEwoLcmVhc29uX2NvZGUYBCABKAkSDQoFZXJyb3IYBSABKAkicwoOUmVsZWFzZVJlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRITCgtjbGFpbV90b2tlbhgDIAEoCRIQCghkZWxheV9tcxgEIAEoAxIXCg91bmhhbmRsZWRfZXJyb3IYCCABKAki2wEKClNldHRsZUl0ZW0SMAoIY29tcGxldGUYASABKAsyHC5xdWV1ZWJveC52MS5Db21wbGV0ZVJlcXVlc3RIABIqCgVyZXRyeRgCIAEoCzIZLnF1ZXVlYm94LnYxLlJldHJ5UmVxdWVzdEgAEjUKC2RlYWRfbGV0dGVyGAMgASgLMh4ucXVldWVib3gudjEuRGVhZExldHRlclJlcXVlc3RIABIuCgdyZWxlYXNlGAQgASgLMhsucXVldWVib3gudjEuUmVsZWFzZVJlcXVlc3RIAEIICgZhY3Rpb24iqgIKDFNldHRsZVJlc3VsdBISCgptZXNzYWdlX2lkGAEgASgJEhMKC2NsYWltX3Rva2VuGAIgASgJEisKB291dGNvbWUYAyABKA4yGi5xdWV1ZWJveC52MS5TZXR0bGVPdXRjb21lEhcKD2FscmVhZHlfc2V0dGxlZBgEIAEoCBIlCgVlcnJvchgFIAEoCzIWLnF1ZXVlYm94LnYxLkl0ZW1FcnJvchIyCg5hdmFpbGFibGVfdGltZRgGIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASMQoNY29tcGxldGVfdGltZRgHIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASHQoVZm9sbG93X3VwX21lc3NhZ2VfaWRzGAggAygJIjwKEkJhdGNoU2V0dGxlUmVxdWVzdBImCgVpdGVtcxgBIAMoCzIXLnF1ZXVlYm94LnYxLlNldHRsZUl0ZW0icgoTQmF0Y2hTZXR0bGVSZXNwb25zZRIqCgdyZXN1bHRzGAEgAygLMhkucXVldWVib3gudjEuU2V0dGxlUmVzdWx0Ei8KC3NlcnZlcl90aW1lGAIgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCJ3ChBIZWFydGJlYXRSZXF1ZXN0EhAKCHNlcXVlbmNlGAEgASgDEg0KBXF1ZXVlGAIgASgJEigKCHJlbmV3YWxzGAQgAygLMhYucXVldWVib3gudjEuUmVuZXdJdGVtEhgKEHJlbGVhc2Vfb25fY2xvc2UYBSABKAgiwQEKEUhlYXJ0YmVhdFJlc3BvbnNlEhAKCHNlcXVlbmNlGAEgASgDEikKB3Jlc3VsdHMYAiADKAsyGC5xdWV1ZWJveC52MS5SZW5ld1Jlc3VsdBIsCgtyZXZvY2F0aW9ucxgDIAMoCzIXLnF1ZXVlYm94LnYxLlJldm9jYXRpb24SEAoIZHJhaW5pbmcYBCABKAgSLwoLc2VydmVyX3RpbWUYBSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIkkKClJldm9jYXRpb24SEgoKbWVzc2FnZV9pZBgBIAEoCRITCgtjbGFpbV90b2tlbhgCIAEoCRISCgpjbGFpbV9sb3N0GAMgASgIKoICCgtFbXB0eVJlYXNvbhIcChhFTVBUWV9SRUFTT05fVU5TUEVDSUZJRUQQABIbChdFTVBUWV9SRUFTT05fTk9ORV9SRUFEWRABEhcKE0VNUFRZX1JFQVNPTl9QQVVTRUQQAhIiCh5FTVBUWV9SRUFTT05fQ09OQ1VSUkVOQ1lfTElNSVQQAxIbChdFTVBUWV9SRUFTT05fUkFURV9MSU1JVBAEEhkKFUVNUFRZX1JFQVNPTl9EUkFJTklORxAGEh4KGkVNUFRZX1JFQVNPTl9RVUVVRV9VTktOT1dOEAcSIwofRU1QVFlfUkVBU09OX0RFQURMSU5FX1RPT19TSE9SVBAIKr0BCg1TZXR0bGVPdXRjb21lEh4KGlNFVFRMRV9PVVRDT01FX1VOU1BFQ0lGSUVEEAASHAoYU0VUVExFX09VVENPTUVfQ09NUExFVEVEEAESGgoWU0VUVExFX09VVENPTUVfUkVUUklFRBACEhcKE1NFVFRMRV9PVVRDT01FX0RFQUQQAxIbChdTRVRUTEVfT1VUQ09NRV9SRUxFQVNFRBAEEhwKGFNFVFRMRV9PVVRDT01FX0NBTkNFTExFRBAFMoADCg1Xb3JrZXJTZXJ2aWNlEj4KBUNsYWltEhkucXVldWVib3gudjEuQ2xhaW1SZXF1ZXN0GhoucXVldWVib3gudjEuQ2xhaW1SZXNwb25zZRI+CgVSZW5ldxIZLnF1ZXVlYm94LnYxLlJlbmV3UmVxdWVzdBoaLnF1ZXVlYm94LnYxLlJlbmV3UmVzcG9uc2USTQoKQmF0Y2hSZW5ldxIeLnF1ZXVlYm94LnYxLkJhdGNoUmVuZXdSZXF1ZXN0Gh8ucXVldWVib3gudjEuQmF0Y2hSZW5ld1Jlc3BvbnNlElAKC0JhdGNoU2V0dGxlEh8ucXVldWVib3gudjEuQmF0Y2hTZXR0bGVSZXF1ZXN0GiAucXVldWVib3gudjEuQmF0Y2hTZXR0bGVSZXNwb25zZRJOCglIZWFydGJlYXQSHS5xdWV1ZWJveC52MS5IZWFydGJlYXRSZXF1ZXN0Gh4ucXVldWVib3gudjEuSGVhcnRiZWF0UmVzcG9uc2UoATABQloKD2Rldi5xdWV1ZWJveC52MVABWjdnaXRodWIuY29tL3F1ZXVlYm94L3F1ZXVlYm94L2dlbi9xdWV1ZWJveC92MTtxdWV1ZWJveHYxqgILUXVldWVCb3guVjFiBnByb3RvMw", [file_google_protobuf_timestamp, file_queuebox_v1_message, file_queuebox_v1_producer_service]);
 
 /**
  * @generated from message queuebox.v1.ClaimRequest
@@ -231,21 +231,6 @@ export type RenewItem = Message<"queuebox.v1.RenewItem"> & {
    * @generated from field: int64 lease_ms = 3;
    */
   leaseMs: bigint;
-
-  /**
-   * @generated from field: optional bytes checkpoint = 4;
-   */
-  checkpoint?: Uint8Array | undefined;
-
-  /**
-   * @generated from field: int64 checkpoint_sequence = 5;
-   */
-  checkpointSequence: bigint;
-
-  /**
-   * @generated from field: optional string progress = 6;
-   */
-  progress?: string | undefined;
 };
 
 /**
@@ -295,6 +280,50 @@ export const RenewResultSchema: GenMessage<RenewResult> = /*@__PURE__*/
   messageDesc(file_queuebox_v1_worker_service, 6);
 
 /**
+ * @generated from message queuebox.v1.BatchRenewRequest
+ */
+export type BatchRenewRequest = Message<"queuebox.v1.BatchRenewRequest"> & {
+  /**
+   * @generated from field: string queue = 1;
+   */
+  queue: string;
+
+  /**
+   * @generated from field: repeated queuebox.v1.RenewItem items = 2;
+   */
+  items: RenewItem[];
+};
+
+/**
+ * Describes the message queuebox.v1.BatchRenewRequest.
+ * Use `create(BatchRenewRequestSchema)` to create a new message.
+ */
+export const BatchRenewRequestSchema: GenMessage<BatchRenewRequest> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_worker_service, 7);
+
+/**
+ * @generated from message queuebox.v1.BatchRenewResponse
+ */
+export type BatchRenewResponse = Message<"queuebox.v1.BatchRenewResponse"> & {
+  /**
+   * @generated from field: repeated queuebox.v1.RenewResult results = 1;
+   */
+  results: RenewResult[];
+
+  /**
+   * @generated from field: google.protobuf.Timestamp server_time = 2;
+   */
+  serverTime?: Timestamp | undefined;
+};
+
+/**
+ * Describes the message queuebox.v1.BatchRenewResponse.
+ * Use `create(BatchRenewResponseSchema)` to create a new message.
+ */
+export const BatchRenewResponseSchema: GenMessage<BatchRenewResponse> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_worker_service, 8);
+
+/**
  * @generated from message queuebox.v1.CompleteRequest
  */
 export type CompleteRequest = Message<"queuebox.v1.CompleteRequest"> & {
@@ -334,7 +363,7 @@ export type CompleteRequest = Message<"queuebox.v1.CompleteRequest"> & {
  * Use `create(CompleteRequestSchema)` to create a new message.
  */
 export const CompleteRequestSchema: GenMessage<CompleteRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 7);
+  messageDesc(file_queuebox_v1_worker_service, 9);
 
 /**
  * @generated from message queuebox.v1.RetryRequest
@@ -366,21 +395,6 @@ export type RetryRequest = Message<"queuebox.v1.RetryRequest"> & {
   error: string;
 
   /**
-   * @generated from field: optional bytes checkpoint = 6;
-   */
-  checkpoint?: Uint8Array | undefined;
-
-  /**
-   * @generated from field: int64 checkpoint_sequence = 7;
-   */
-  checkpointSequence: bigint;
-
-  /**
-   * @generated from field: optional string progress = 8;
-   */
-  progress?: string | undefined;
-
-  /**
    * @generated from field: string reason_code = 9;
    */
   reasonCode: string;
@@ -391,7 +405,7 @@ export type RetryRequest = Message<"queuebox.v1.RetryRequest"> & {
  * Use `create(RetryRequestSchema)` to create a new message.
  */
 export const RetryRequestSchema: GenMessage<RetryRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 8);
+  messageDesc(file_queuebox_v1_worker_service, 10);
 
 /**
  * @generated from message queuebox.v1.DeadLetterRequest
@@ -428,7 +442,7 @@ export type DeadLetterRequest = Message<"queuebox.v1.DeadLetterRequest"> & {
  * Use `create(DeadLetterRequestSchema)` to create a new message.
  */
 export const DeadLetterRequestSchema: GenMessage<DeadLetterRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 9);
+  messageDesc(file_queuebox_v1_worker_service, 11);
 
 /**
  * @generated from message queuebox.v1.ReleaseRequest
@@ -455,21 +469,6 @@ export type ReleaseRequest = Message<"queuebox.v1.ReleaseRequest"> & {
   delayMs: bigint;
 
   /**
-   * @generated from field: optional bytes checkpoint = 5;
-   */
-  checkpoint?: Uint8Array | undefined;
-
-  /**
-   * @generated from field: int64 checkpoint_sequence = 6;
-   */
-  checkpointSequence: bigint;
-
-  /**
-   * @generated from field: optional string progress = 7;
-   */
-  progress?: string | undefined;
-
-  /**
    * @generated from field: string unhandled_error = 8;
    */
   unhandledError: string;
@@ -480,7 +479,7 @@ export type ReleaseRequest = Message<"queuebox.v1.ReleaseRequest"> & {
  * Use `create(ReleaseRequestSchema)` to create a new message.
  */
 export const ReleaseRequestSchema: GenMessage<ReleaseRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 10);
+  messageDesc(file_queuebox_v1_worker_service, 12);
 
 /**
  * @generated from message queuebox.v1.SettleItem
@@ -521,7 +520,7 @@ export type SettleItem = Message<"queuebox.v1.SettleItem"> & {
  * Use `create(SettleItemSchema)` to create a new message.
  */
 export const SettleItemSchema: GenMessage<SettleItem> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 11);
+  messageDesc(file_queuebox_v1_worker_service, 13);
 
 /**
  * @generated from message queuebox.v1.SettleResult
@@ -573,7 +572,7 @@ export type SettleResult = Message<"queuebox.v1.SettleResult"> & {
  * Use `create(SettleResultSchema)` to create a new message.
  */
 export const SettleResultSchema: GenMessage<SettleResult> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 12);
+  messageDesc(file_queuebox_v1_worker_service, 14);
 
 /**
  * @generated from message queuebox.v1.BatchSettleRequest
@@ -590,7 +589,7 @@ export type BatchSettleRequest = Message<"queuebox.v1.BatchSettleRequest"> & {
  * Use `create(BatchSettleRequestSchema)` to create a new message.
  */
 export const BatchSettleRequestSchema: GenMessage<BatchSettleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 13);
+  messageDesc(file_queuebox_v1_worker_service, 15);
 
 /**
  * @generated from message queuebox.v1.BatchSettleResponse
@@ -612,7 +611,7 @@ export type BatchSettleResponse = Message<"queuebox.v1.BatchSettleResponse"> & {
  * Use `create(BatchSettleResponseSchema)` to create a new message.
  */
 export const BatchSettleResponseSchema: GenMessage<BatchSettleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 14);
+  messageDesc(file_queuebox_v1_worker_service, 16);
 
 /**
  * @generated from message queuebox.v1.HeartbeatRequest
@@ -644,7 +643,7 @@ export type HeartbeatRequest = Message<"queuebox.v1.HeartbeatRequest"> & {
  * Use `create(HeartbeatRequestSchema)` to create a new message.
  */
 export const HeartbeatRequestSchema: GenMessage<HeartbeatRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 15);
+  messageDesc(file_queuebox_v1_worker_service, 17);
 
 /**
  * @generated from message queuebox.v1.HeartbeatResponse
@@ -681,7 +680,7 @@ export type HeartbeatResponse = Message<"queuebox.v1.HeartbeatResponse"> & {
  * Use `create(HeartbeatResponseSchema)` to create a new message.
  */
 export const HeartbeatResponseSchema: GenMessage<HeartbeatResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 16);
+  messageDesc(file_queuebox_v1_worker_service, 18);
 
 /**
  * @generated from message queuebox.v1.Revocation
@@ -708,7 +707,7 @@ export type Revocation = Message<"queuebox.v1.Revocation"> & {
  * Use `create(RevocationSchema)` to create a new message.
  */
 export const RevocationSchema: GenMessage<Revocation> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 17);
+  messageDesc(file_queuebox_v1_worker_service, 19);
 
 /**
  * @generated from enum queuebox.v1.EmptyReason
@@ -821,6 +820,14 @@ export const WorkerService: GenService<{
     methodKind: "unary";
     input: typeof RenewRequestSchema;
     output: typeof RenewResponseSchema;
+  },
+  /**
+   * @generated from rpc queuebox.v1.WorkerService.BatchRenew
+   */
+  batchRenew: {
+    methodKind: "unary";
+    input: typeof BatchRenewRequestSchema;
+    output: typeof BatchRenewResponseSchema;
   },
   /**
    * @generated from rpc queuebox.v1.WorkerService.BatchSettle
