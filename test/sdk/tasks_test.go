@@ -60,6 +60,10 @@ func namedTasks(s *scenario) {
 	s.Len(next.messages(), 1)
 	s.Equal("audit", next.message(next.messages()[0].GetMessageId()).GetAttributes()[taskAttribute], "a follow-up can be a task")
 
+	// The record of a failed job names its task.
+	d.awaitLog(s.enqueueTask("invoice", throw), "handler failed", "invoice")
+	d.awaitLog(s.enqueueTaskPayload("email", []byte("not JSON")), "email")
+
 	s.connect().fails("a task has one handler", "work", obj{"queues": []obj{workQueue(s.queue, 1, obj{"tasks": []string{"email", "email"}})}})
 }
 
@@ -123,8 +127,11 @@ func taskTimeouts(s *scenario) {
 	gate, open := s.gate()
 	long := []string{s.enqueueTask("export", gate), s.enqueueTask("report", gate)}
 	timeouts := obj{"export": time.Hour.Milliseconds(), "ping": leases(1).Milliseconds(), "report": time.Hour.Milliseconds()}
-	s.workOnTasks([]string{"export", "ping", "report"}, obj{"task_timeouts_ms": timeouts}).await("started", long...)
-	s.timesOut(s.enqueueTask("ping", gate))
+	d := s.workOnTasks([]string{"export", "ping", "report"}, obj{"task_timeouts_ms": timeouts})
+	d.await("started", long...)
+	ping := s.enqueueTask("ping", gate)
+	s.timesOut(ping)
+	d.awaitLog(ping, "timed out", "ping")
 	open()
 	s.completes("each task keeps its timeout", long...)
 }

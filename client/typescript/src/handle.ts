@@ -10,6 +10,7 @@ import {
   type Status,
 } from "./errors.js";
 import {
+  describeMessage,
   toRequest,
   type Completion,
   type Failure,
@@ -247,7 +248,10 @@ export class Handle {
   }
 
   warn(text: string, level: "warn" | "error" = "warn"): void {
-    const { queue, id, attempt } = this.info;
-    this.client.log(level, `queue "${queue}", message ${id}, attempt ${attempt}: ${text}`);
+    const { queue, id, attributes, attempt } = this.info;
+    this.client.log(
+      level,
+      `${describeMessage(queue, id, attributes)}, attempt ${attempt}: ${text}`,
+    );
   }
 }

@@ -10,6 +10,16 @@ import * as v from "./validate.js";
 /** The attribute that names a message's task. */
 export const taskAttribute = "queuebox-task";
 
+/** Identifies a message in a log line. */
+export function describeMessage(
+  queue: string,
+  id: string,
+  attributes: Record<string, string>,
+): string {
+  const task = attributes[taskAttribute];
+  return `queue "${queue}", ${task ? `task ${JSON.stringify(task)}, ` : ""}message ${id}`;
+}
+
 /** The task whose handler receives the messages of every task that has no handler of its own. */
 export const anyTask = "*";
 

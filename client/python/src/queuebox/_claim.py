@@ -9,6 +9,7 @@ from typing import Any, Literal
 from ._cancellation import Cancellation
 from ._enums import Action
 from ._errors import sanitize
+from ._values import TASK_ATTRIBUTE
 from .v1.producer_service_pb2 import EnqueueRequest
 from .v1.worker_service_pb2 import ClaimedMessage, SettleItem
 
@@ -41,6 +42,11 @@ class Claim:
         self.renewal: asyncio.Task[None] | None = None
         self.renewal_failures = 0
         self.span: Any = None
+
+    def __str__(self) -> str:
+        text = f"message {self.id} in queue {self.queue!r}"
+        task = self.message.attributes.get(TASK_ATTRIBUTE)
+        return f"{text} (task {task!r})" if task else text
 
     @property
     def expiry(self) -> float:

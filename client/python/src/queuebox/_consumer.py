@@ -246,7 +246,7 @@ class Consumer:
         if outcome.unhandled_error and monotonic() >= self._warn_after:
             self._warn_after = monotonic() + 30
             why = outcome.unhandled_error
-            log.warning("releasing message %s in queue %r: %s", claim.id, claim.queue, why)
+            log.warning("releasing %s: %s", claim, why)
         self._settling += 1
         self._submit(claim, outcome, 0)
 
@@ -270,10 +270,10 @@ class Consumer:
             if claim.state == "held" and outcome.action is Action.COMPLETE:
                 self._settle(claim, _after_refusal(claim, outcome, error))
                 return
-            log.warning("cannot settle message %s in queue %r: %s", claim.id, claim.queue, error)
+            log.warning("cannot settle %s: %s", claim, error)
             self._core.renewer.abandon(claim, "the server rejected the settlement")
         elif not error and outcome.error == NOT_COMMITTED:
-            log.error("message %s in queue %r failed: %s", claim.id, claim.queue, NOT_COMMITTED)
+            log.error("%s failed: %s", claim, NOT_COMMITTED)
         if claim.span:
             end_span(claim.span, error_type)
 
@@ -286,9 +286,9 @@ def _after_refusal(claim: Claim, completion: Outcome, error: QueueBoxError) -> O
         and completion.result
         and "follow_ups" not in error.field
     ):
-        return drop_result(claim.id, claim.queue, completion, error)
+        return drop_result(claim, completion, error)
     permanent = error.code in _PERMANENT_CODES or error.reason is ErrorReason.BATCH_CLOSED
     if permanent and completion.follow_ups:
-        return invalid_follow_up(claim.id, claim.queue, error)
-    log.warning("cannot complete message %s in queue %r: %s", claim.id, claim.queue, error)
+        return invalid_follow_up(claim, error)
+    log.warning("cannot complete %s: %s", claim, error)
     return Outcome(Action.RETRY, str(error), error_type=error.reason or error.code)

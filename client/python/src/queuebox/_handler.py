@@ -19,7 +19,7 @@ from typing import Any
 from ._arguments import Duration, milliseconds
 from ._base import BaseQueue
 from ._cancellation import Cause
-from ._claim import Outcome
+from ._claim import Claim, Outcome
 from ._enums import Action
 from ._errors import QueueBoxError, explain, invalid
 from ._job import Job
@@ -157,16 +157,14 @@ def timed_out(job: Job[Any], timeout: float) -> Outcome:
     return Outcome(Action.RETRY, f"handler timed out after {timeout:g} s", error_type="timeout")
 
 
-def invalid_follow_up(message_id: str, queue: str, error: BaseException) -> Outcome:
-    log.error("dead-lettering message %s in queue %r: %s", message_id, queue, error)
+def invalid_follow_up(job: Job[Any] | Claim, error: BaseException) -> Outcome:
+    log.error("dead-lettering %s: %s", job, error)
     code = "invalid_follow_up"
     return Outcome(Action.DEAD_LETTER, str(error), code, error_type=code)
 
 
-def drop_result(message_id: str, queue: str, completion: Outcome, error: QueueBoxError) -> Outcome:
-    log.warning(
-        "completing message %s in queue %r without its result: %s", message_id, queue, error
-    )
+def drop_result(job: Job[Any] | Claim, completion: Outcome, error: QueueBoxError) -> Outcome:
+    log.warning("completing %s without its result: %s", job, error)
     return replace(completion, result=b"", result_error=str(error))
 
 
@@ -209,7 +207,7 @@ def _returned(job: Job[Any], result: object) -> Outcome:
     try:
         return job._completion(result)
     except QueueBoxError as error:
-        return drop_result(job.id, job.queue, job._completion(None), error)
+        return drop_result(job, job._completion(None), error)
 
 
 def _raised(job: Job[Any], error: BaseException) -> Outcome:
@@ -218,7 +216,7 @@ def _raised(job: Job[Any], error: BaseException) -> Outcome:
             return error._outcome
         return replace(error._outcome, error=explain(error, error._outcome.error))
     if error is job._invalid_follow_up:
-        return invalid_follow_up(job.id, job.queue, error)
+        return invalid_follow_up(job, error)
     if job.cancellation.cause is Cause.SHUTDOWN:
         return Outcome(Action.RELEASE)
     if job.cancellation.cause is None:

@@ -24,6 +24,7 @@ from ._errors import ClaimLostError, QueueBoxError, claim_lost, invalid, sanitiz
 from ._runtime import V, block
 from ._statements import Work
 from ._transactions import execute, execute_async, rollback_later
+from ._values import TASK_ATTRIBUTE
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest
 from .v1.worker_service_pb2 import RenewRequest
@@ -87,9 +88,9 @@ class Job(Generic[T]):
         self._invalid_follow_up: QueueBoxError | None = None
 
     def __repr__(self) -> str:
-        return (
-            f"{type(self).__name__}(queue={self.queue!r}, id={self.id!r}, attempt={self.attempt})"
-        )
+        task = self._message.attributes.get(TASK_ATTRIBUTE)
+        source = f"queue={self.queue!r}, task={task!r}" if task else f"queue={self.queue!r}"
+        return f"{type(self).__name__}({source}, id={self.id!r}, attempt={self.attempt})"
 
     @property
     def data(self) -> T:

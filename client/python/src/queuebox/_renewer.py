@@ -103,7 +103,7 @@ class Renewer:
             claim.state = "lost"
             claim.changed.set()
             claim.cancellation._signal(Cause.LOST)
-            log.warning("lost the claim on message %s in queue %r: %s", claim.id, claim.queue, why)
+            log.warning("lost the claim on %s: %s", claim, why)
 
     def abandon(self, claim: Claim, why: str) -> None:
         """Lets the lease of an unsettled claim expire."""

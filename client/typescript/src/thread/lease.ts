@@ -1,5 +1,6 @@
 import { sharedNow } from "../async.js";
 import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
+import { describeMessage } from "../message.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
 
 /**
@@ -13,6 +14,8 @@ export class Lease {
   readonly queue: string;
   readonly messageId: string;
   readonly claimToken: string;
+  /** Identifies the message in a log line. */
+  readonly description: string;
   timeoutMs: number;
   /** Only a held lease is renewed (K4). */
   state: "held" | "settling" | "ended" = "held";
@@ -52,6 +55,7 @@ export class Lease {
     this.queue = params.queue;
     this.messageId = claimed.message!.messageId;
     this.claimToken = claimed.claimToken;
+    this.description = describeMessage(this.queue, this.messageId, claimed.message!.attributes);
     this.timeoutMs = params.timeoutMs;
     this.timeoutAt = now + params.timeoutMs;
     this.durationMs = params.leaseMs || remainingMs;

@@ -259,6 +259,7 @@ final class Lease {
 
   @Override
   public String toString() {
-    return "message " + id() + " (queue " + queue() + ", attempt " + message.getAttempt() + ")";
+    String source = task().isEmpty() ? queue() : queue() + ", task " + task();
+    return "message " + id() + " (queue " + source + ", attempt " + message.getAttempt() + ")";
   }
 }
