@@ -51,6 +51,7 @@ var scenarios = []struct {
 	{"StreamHeldBack", parallel, streamHeldBack, neverRenews},
 	{"FrozenReplica", parallel, onPostgres(frozenReplica), sendsNoKeepalive},
 	{"SlowDatabase", parallel, slowDatabase, abandonsSlowRenewals},
+	{"SlowDatabaseWithManyQueues", parallel, slowDatabaseWithManyQueues, neverRenews},
 	{"BehindNginx", parallel, behindNginx, neverRenews},
 	{"BriefPause", parallel, briefPause, neverRenews},
 	{"SettlementResponseLost", parallel, settlementResponseLost, fallsBackToRetry},

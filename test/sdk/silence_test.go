@@ -57,6 +57,31 @@ func slowDatabase(s *scenario) {
 	s.completes("K2: a slow renewal counts", id)
 }
 
+// slowDatabaseWithManyQueues makes each renewal take a second. One stream, which answers in order,
+// could not renew all the queues in time.
+func slowDatabaseWithManyQueues(s *scenario) {
+	s.proxy.intercept(func(f frame) error {
+		if len(renewals(f)) > 0 {
+			time.Sleep(time.Second)
+		}
+		return f.ctx.Err()
+	})
+	gate, open := s.gate()
+	var queues []obj
+	var ids []string
+	for i := range 20 {
+		view := s.on(strconv.Itoa(i))
+		queues = append(queues, workQueue(view.queue, 1))
+		ids = append(ids, view.enqueue(gate))
+	}
+	s.connect().work(0, obj{"queues": queues}, withDefaultLease()).await("started", ids...)
+	time.Sleep(45 * time.Second) // every lease has needed two renewals
+	open()
+	for i, id := range ids {
+		s.on(strconv.Itoa(i)).completes("K1: leases are renewed on every queue", id)
+	}
+}
+
 // streamHeldBack lets nothing pass on the first stream. The lease ends before a request times out.
 func streamHeldBack(s *scenario) {
 	var held atomic.Bool

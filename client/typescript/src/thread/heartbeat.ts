@@ -1,29 +1,38 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { Transport } from "@connectrpc/connect";
 import type { Connection } from "../connection.js";
-import { errorText } from "../errors.js";
+import { errorText, statusOf, type Status } from "../errors.js";
 import {
   WorkerService,
   type HeartbeatRequestSchema,
   type HeartbeatResponse,
+  type RenewResponse,
   type RenewResult,
   type Revocation,
 } from "../gen/queuebox/v1/worker_service_pb.js";
+import { fromItem } from "../status.js";
 import { callTimeoutMs, type Lease } from "./lease.js";
 
 const maxRenewals = 1000;
 const minPingTimeoutMs = 500;
+const maxPatienceMs = 1000;
 
 type Request = MessageInitShape<typeof HeartbeatRequestSchema>;
+type Batch = { queue: string; leases: Lease[] };
 
 export interface HeartbeatListener {
-  onRenewal(lease: Lease, sentAt: number, outcome: RenewResult["outcome"] | undefined): void;
+  onRenewal(lease: Lease, sentAt: number, result: RenewResponse | Status): void;
   onRevocations(revocations: Revocation[]): void;
-  /** Called once. Renewals that are still in flight get no result. */
+  /** Called once. Renewals that are still waiting or on the stream get no result. */
   onClose(problem?: string): void;
 }
 
-/** One Heartbeat stream. It closes after a failure, and the listener then opens another. */
+/**
+ * One Heartbeat stream. It closes after a failure, and the listener then opens another.
+ *
+ * The server answers a stream's requests in order, so the stream carries one batch of renewals at a
+ * time. A batch that has waited too long for its turn, as on a slow database, uses BatchRenew.
+ */
 export class Heartbeat {
   readonly #controller = new AbortController();
   readonly #unsent: Request[] = [];
@@ -31,6 +40,7 @@ export class Heartbeat {
     bigint,
     { leases: Lease[]; sentAt: number; timer: NodeJS.Timeout }
   >();
+  readonly #waiting = new Map<Batch, NodeJS.Timeout>();
   #transport: Transport | undefined;
   #sequence = 0n;
   #wake = () => {};
@@ -65,8 +75,14 @@ export class Heartbeat {
       byQueue.get(lease.queue)!.push(lease);
     }
     for (const [queue, group] of byQueue) {
-      while (group.length > 0) this.#send(queue, group.splice(0, maxRenewals));
+      const patienceMs = group.reduce((ms, l) => Math.min(ms, l.durationMs / 10), maxPatienceMs);
+      while (group.length > 0) {
+        const batch = { queue, leases: group.splice(0, maxRenewals) };
+        const timer = setTimeout(() => void this.#batchRenew(batch), patienceMs);
+        this.#waiting.set(batch, timer);
+      }
     }
+    this.#sendNext();
   }
 
   close(problem?: string): void {
@@ -74,7 +90,31 @@ export class Heartbeat {
     this.#controller.abort();
     this.#wake();
     for (const { timer } of this.#inFlight.values()) clearTimeout(timer);
+    for (const timer of this.#waiting.values()) clearTimeout(timer);
+    this.#waiting.clear();
     this.listener.onClose(problem);
+  }
+
+  #sendNext(): void {
+    const [batch] = this.#waiting.keys();
+    const busy = [...this.#inFlight.values()].some(({ leases }) => leases.length > 0);
+    if (!batch || busy) return;
+    clearTimeout(this.#waiting.get(batch));
+    this.#waiting.delete(batch);
+    this.#send(batch.queue, batch.leases);
+  }
+
+  async #batchRenew(batch: Batch): Promise<void> {
+    this.#waiting.delete(batch);
+    const request = { queue: batch.queue, items: batch.leases.map(toItem) };
+    const sentAt = performance.now();
+    const response = await this.connection
+      .callOnce(WorkerService.method.batchRenew, request, callTimeoutMs)
+      .catch(statusOf);
+    batch.leases.forEach((lease, i) => {
+      const result = "code" in response ? response : fromResult(response.results[i]);
+      this.listener.onRenewal(lease, sentAt, result);
+    });
   }
 
   #send(queue: string, leases: Lease[], timeoutMs = callTimeoutMs): void {
@@ -84,8 +124,7 @@ export class Heartbeat {
       timeoutMs,
     );
     this.#inFlight.set(sequence, { leases, sentAt: performance.now(), timer });
-    const renewals = leases.map(({ messageId, claimToken }) => ({ messageId, claimToken }));
-    this.#unsent.push({ sequence, queue, renewals });
+    this.#unsent.push({ sequence, queue, renewals: leases.map(toItem) });
     this.#wake();
   }
 
@@ -102,14 +141,26 @@ export class Heartbeat {
     this.#inFlight.delete(sequence);
     clearTimeout(request?.timer);
     request?.leases.forEach((lease, i) =>
-      this.listener.onRenewal(lease, request.sentAt, results[i]?.outcome),
+      this.listener.onRenewal(lease, request.sentAt, fromResult(results[i])),
     );
     if (revocations.length > 0) this.listener.onRevocations(revocations);
     if (draining) this.#reconnect();
+    else this.#sendNext();
   }
 
   #reconnect(problem?: string): void {
     if (this.#transport) this.connection.rotate(this.#transport);
     this.close(problem);
   }
+}
+
+function toItem({ messageId, claimToken }: Lease) {
+  return { messageId, claimToken };
+}
+
+function fromResult(result: RenewResult | undefined): RenewResponse | Status {
+  const outcome = result?.outcome;
+  if (outcome?.case === "renewed") return outcome.value;
+  if (outcome?.case === "error") return fromItem(outcome.value);
+  return { code: "INTERNAL", message: "the response has no result" };
 }

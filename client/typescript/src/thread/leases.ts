@@ -3,7 +3,7 @@ import type { Connection } from "../connection.js";
 import { claimLost, notCommitted, type CancellationCause, type Status } from "../errors.js";
 import type * as pb from "../gen/queuebox/v1/worker_service_pb.js";
 import type { Saved, SettleOutcome } from "../message.js";
-import { endsClaim, fromItem } from "../status.js";
+import { endsClaim } from "../status.js";
 import { Heartbeat, type HeartbeatListener } from "./heartbeat.js";
 import { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
@@ -15,7 +15,6 @@ import { TransactionRenewer } from "./transaction-renewer.js";
 /** Limits how often the timer scans all leases. */
 const minTickMs = 10;
 const expired = claimLost("the lease expired before the server confirmed a renewal");
-const noResult: Status = { code: "INTERNAL", message: "the response has no result" };
 
 /** Tracks every claim of a client from delivery to settlement, with one shared timer. */
 export class Leases implements HeartbeatListener {
@@ -31,7 +30,7 @@ export class Leases implements HeartbeatListener {
     readonly connection: Connection,
     readonly outbox: Outbox,
   ) {
-    this.#transactions = new TransactionRenewer(connection, this.#onRenewed.bind(this));
+    this.#transactions = new TransactionRenewer(connection, this.onRenewal.bind(this));
     this.#settler = new Settler(connection, outbox, (lease, result) =>
       this.#onSettled(lease, result),
     );
@@ -80,12 +79,7 @@ export class Leases implements HeartbeatListener {
     }
   }
 
-  onRenewal(lease: Lease, sentAt: number, outcome: pb.RenewResult["outcome"] | undefined): void {
-    if (outcome?.case === "renewed") this.#onRenewed(lease, sentAt, outcome.value);
-    else this.#onRenewed(lease, sentAt, outcome?.value ? fromItem(outcome.value) : noResult);
-  }
-
-  #onRenewed(lease: Lease, sentAt: number, result: pb.RenewResponse | Status): void {
+  onRenewal(lease: Lease, sentAt: number, result: pb.RenewResponse | Status): void {
     if (!("code" in result)) {
       lease.renewed(sentAt, result);
       if (lease.confirming && lease.startBy > sharedNow()) {
@@ -181,7 +175,7 @@ export class Leases implements HeartbeatListener {
     if (sequence !== lease.sequence) return; // The handler has stopped waiting for this save.
     const error = result && "code" in result ? result : undefined;
     if (error && endsClaim(error)) {
-      if (lease.state === "held") this.#onRenewed(lease, 0, error);
+      if (lease.state === "held") this.onRenewal(lease, 0, error);
     } else if (result) {
       if ("cancelRequested" in result && result.cancelRequested && lease.state === "held") {
         this.#signal(lease, "cancelled");
@@ -237,7 +231,7 @@ export class Leases implements HeartbeatListener {
   }
 
   #warn(lease: Lease, text: string): void {
-    this.outbox.warn(`queue "${lease.queue}", message ${lease.messageId}: ${text}`);
+    this.outbox.warn(`${lease.description}: ${text}`);
   }
 }
 
