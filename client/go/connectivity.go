@@ -13,10 +13,10 @@ import (
 	"github.com/queuebox/queuebox/client/go/internal/throttle"
 )
 
-// warnRetrying logs a failed request, unless it has recently logged the same text. An outage fails
-// the requests of every queue and job, and each of their retries.
+// warnRetrying logs a failed request, unless it has recently logged the same text and code. An
+// outage fails the requests of every queue and job, and each of their retries.
 func (c *Client) warnRetrying(ctx context.Context, text, queue string, err error) {
-	if c.warnings.Allow(text) {
+	if ctx.Err() == nil && c.warnings.Allow(text+status.Code(err).String()) {
 		c.logger.WarnContext(ctx, text, "queue", queue, "error", err)
 	}
 }

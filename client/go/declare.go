@@ -112,7 +112,7 @@ func (r *run) declare(ctx context.Context) error {
 	}
 	err := r.client.declarePersistently(ctx, r.config.Queue, r.settings, false, func(err error) {
 		r.setConnection(err)
-		if r.client.warnings.Allow("declare " + r.config.Queue) {
+		if r.client.warnings.Allow("declare") {
 			r.logger.WarnContext(ctx, "queue declaration failed; retrying", "error", err)
 		}
 	})

@@ -63,6 +63,7 @@ type FollowUp struct {
 // Like all settlement methods, Complete first stops lease renewal. It sends its request even if ctx
 // has already ended, as after a job's timeout or a shutdown signal, and retries transient failures
 // until the lease expires. If ctx ends during the call, Complete gives up and renewal does not resume.
+// After [ErrHandlerTimeout], a handler's settlement is refused, because its worker retries the message.
 //
 // If Complete gives up after sending a request that may have been committed, it returns
 // ErrOutcomeUnknown. It returns ErrClaimLost if the claim is lost, and ErrAlreadySettled if the
@@ -140,6 +141,9 @@ func (h *Handle) releaseUnhandled(ctx context.Context, reason string) (Settled, 
 // settle sends a settlement and retries it until the lease expires. Each request may be batched
 // with the settlements of other handles.
 func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleItem) (_ Settled, err error) {
+	if h.interruptedBy(ctx, ErrHandlerTimeout) {
+		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, contextError(ctx)) // the worker sends Retry (K10)
+	}
 	if hasEnded(ctx) {
 		ctx = context.WithoutCancel(ctx) // what ended the work must not suppress its outcome (K4, S14)
 	}
@@ -208,6 +212,11 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 	}
 }
 
+// interruptedBy reports whether h belongs to a worker, and ctx has ended with the given cause.
+func (h *Handle) interruptedBy(ctx context.Context, cause error) bool {
+	return h.cancelHandler != nil && errors.Is(context.Cause(ctx), cause)
+}
+
 // hasEnded reports whether ctx is done or past its deadline. A network call can time out at that
 // deadline a moment before ctx is done.
 func hasEnded(ctx context.Context) bool {
@@ -216,8 +225,7 @@ func hasEnded(ctx context.Context) bool {
 }
 
 // abortSettle cleans up after a settlement that is known not to have been committed, and returns
-// err. If err matches ErrClaimLost or ErrClosed, or ctx is done, abortSettle ends the claim.
-// Otherwise it resumes lease renewal.
+// err. It resumes lease renewal only if the claim can still be expected to be settled.
 func (h *Handle) abortSettle(ctx context.Context, err error) error {
 	lost, ok := compat.AsType[*Error](err)
 	switch {
@@ -227,6 +235,8 @@ func (h *Handle) abortSettle(ctx context.Context, err error) error {
 		h.renewer.mu.Lock()
 		h.renewer.lose(h, lost)
 		h.renewer.mu.Unlock()
+	case h.interruptedBy(ctx, ErrHandlerTimeout), h.interruptedBy(ctx, ErrStopped):
+		h.resume() // so that the worker can retry or release the message (K7, K10)
 	case ctx.Err() != nil:
 		h.finish(err) // the caller is unlikely to settle again, so let the lease expire
 	default:

@@ -67,7 +67,9 @@ func (r *run) poll(ctx context.Context) error {
 		case isPermanent(err):
 			return err
 		default:
-			r.logger.ErrorContext(ctx, "claim failed", "error", err)
+			if r.client.warnings.Allow("claim from " + r.config.Queue) {
+				r.logger.ErrorContext(ctx, "claim failed", "error", err)
+			}
 		}
 		if r.client.sleep(ctx, pause.next(0)) != nil && ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is a normal shutdown

@@ -636,3 +636,46 @@ func TestWorker_SendsMaxBytes(t *testing.T) {
 		require.NoError(t, err)
 	})
 }
+
+// Rules: K7
+func TestWorker_ReleaseAfterTheStopTimeoutDoesNotDelayRun(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onSettle = func(context.Context, int, string) (bool, error) {
+			return false, failure(t, codes.Unavailable, ReasonDraining, nil)
+		}
+		f.put(100)
+		unblock := make(chan struct{})
+		defer close(unblock)
+		w := runWorker(t, c, WorkerConfig{Concurrency: 100, StopTimeout: time.Nanosecond}, func(context.Context, *Handle) error {
+			<-unblock
+			return nil
+		})
+		synctest.Wait()
+		took, err := w.end()
+		require.ErrorIs(t, err, ErrStopped)
+		require.LessOrEqual(t, took, time.Nanosecond)
+	}, WithLogger(nil))
+}
+
+// Rules: K10
+func TestWorker_TimeoutOverridesTheHandlersOwnSettlement(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
+			if method == "complete" {
+				return false, failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
+			}
+			return true, nil
+		}
+		f.put(1)
+		w := runWorker(t, c, WorkerConfig{HandlerTimeout: time.Second}, func(ctx context.Context, h *Handle) error {
+			_, _ = h.Complete(ctx) // is refused until the timeout
+			_, err := h.Release(ctx, 0)
+			return err
+		})
+		time.Sleep(2 * time.Second)
+		require.Len(t, f.seen("retry"), 1)
+		require.Empty(t, f.seen("release"))
+		_, err := w.end()
+		require.NoError(t, err)
+	})
+}

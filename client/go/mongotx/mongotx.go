@@ -60,9 +60,9 @@ type Work func(ctx context.Context) error
 // messages added with [queuebox.Queue.FollowUp] as if by [Enqueue]. In a [queuebox.JobHandler],
 // pass job.Handle as h.
 //
-// Complete still runs if ctx has ended with the cause [queuebox.ErrCancelled] or [queuebox.ErrStopped].
-// If ctx ends otherwise or work fails, it rolls back, resumes lease renewal and returns the error.
-// Outside a worker, then settle h, as with [queuebox.Handle.Retry].
+// Complete still runs if ctx has ended with the cause [queuebox.ErrCancelled] or [queuebox.ErrStopped],
+// and then has no deadline. If ctx ends otherwise or work fails, it rolls back, resumes lease renewal
+// and returns the error. Outside a worker, then settle h, as with [queuebox.Handle.Retry].
 // [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.
 // [queuebox.ErrOutcomeUnknown] means that the commit could not be confirmed.
 func Complete(ctx context.Context, db *mongo.Database, h *queuebox.Handle, work Work) (queuebox.Settled, error) {

@@ -72,9 +72,9 @@ func WithTracer(t queuebox.Tracer) Option { return func(s *options) { s.tracer =
 // if by [Enqueue]. Once the transaction has committed, the worker discards the result that the
 // handler returns.
 //
-// Complete still runs if ctx has ended with the cause [queuebox.ErrCancelled] or [queuebox.ErrStopped].
-// If ctx ends otherwise or work fails, it rolls back, resumes lease renewal and returns the error.
-// Outside a worker, then settle h, as with [queuebox.Handle.Retry].
+// Complete still runs if ctx has ended with the cause [queuebox.ErrCancelled] or [queuebox.ErrStopped],
+// and then has no deadline. If ctx ends otherwise or work fails, it rolls back, resumes lease renewal
+// and returns the error. Outside a worker, then settle h, as with [queuebox.Handle.Retry].
 // [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.
 // [queuebox.ErrOutcomeUnknown] means that the COMMIT could not be confirmed.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
