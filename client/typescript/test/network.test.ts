@@ -97,7 +97,12 @@ test("a failed Heartbeat stream does not undo an earlier failover", async (t) =>
   const connection = new Connection(config, () => "");
   t.after(() => connection.close());
   const enqueue = () => connection.callOnce(ProducerService.method.enqueue, { queue: "q" }, 60_000);
-  new Heartbeat(connection, { onRenewal() {}, onRevocations() {}, onClose: closed.resolve });
+  new Heartbeat(connection, {
+    onRenewal() {},
+    renewSoon() {},
+    onRevocations() {},
+    onClose: closed.resolve,
+  });
   await opened.promise;
   connection.rotate();
   await enqueue();

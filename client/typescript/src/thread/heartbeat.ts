@@ -22,6 +22,8 @@ type Batch = { queue: string; leases: Lease[] };
 
 export interface HeartbeatListener {
   onRenewal(lease: Lease, sentAt: number, result: RenewResponse | Status): void;
+  /** Asks for the next renewal of a lease to come early. */
+  renewSoon(lease: Lease): void;
   onRevocations(revocations: Revocation[]): void;
   /** Called once. Renewals that are still waiting or on the stream get no result. */
   onClose(problem?: string): void;
@@ -41,6 +43,8 @@ export class Heartbeat {
     { leases: Lease[]; sentAt: number; timer: NodeJS.Timeout }
   >();
   readonly #waiting = new Map<Batch, NodeJS.Timeout>();
+  /** The leases that were renewed on this stream, and so receive its signals. */
+  readonly #subscribed = new WeakSet<Lease>();
   #transport: Transport | undefined;
   #sequence = 0n;
   #wake = () => {};
@@ -95,25 +99,35 @@ export class Heartbeat {
     this.listener.onClose(problem);
   }
 
-  #sendNext(): void {
-    const [batch] = this.#waiting.keys();
-    const busy = [...this.#inFlight.values()].some(({ leases }) => leases.length > 0);
-    if (!batch || busy) return;
+  /** Ends the wait of a batch, and returns the leases that may still be renewed together (K4). */
+  #take(batch: Batch): Lease[] {
     clearTimeout(this.#waiting.get(batch));
     this.#waiting.delete(batch);
-    this.#send(batch.queue, batch.leases);
+    for (const lease of batch.leases) if (!lease.batchable) this.listener.renewSoon(lease);
+    return batch.leases.filter((lease) => lease.batchable);
+  }
+
+  #sendNext(): void {
+    if ([...this.#inFlight.values()].some(({ leases }) => leases.length > 0)) return;
+    for (const batch of this.#waiting.keys()) {
+      const leases = this.#take(batch);
+      for (const lease of leases) this.#subscribed.add(lease);
+      if (leases.length > 0) return this.#send(batch.queue, leases);
+    }
   }
 
   async #batchRenew(batch: Batch): Promise<void> {
-    this.#waiting.delete(batch);
-    const request = { queue: batch.queue, items: batch.leases.map(toItem) };
+    const leases = this.#take(batch);
+    if (leases.length === 0) return;
+    const request = { queue: batch.queue, items: leases.map(toItem) };
     const sentAt = performance.now();
     const response = await this.connection
       .callOnce(WorkerService.method.batchRenew, request, callTimeoutMs)
       .catch(statusOf);
-    batch.leases.forEach((lease, i) => {
+    leases.forEach((lease, i) => {
       const result = "code" in response ? response : fromResult(response.results[i]);
       this.listener.onRenewal(lease, sentAt, result);
+      if (!this.#subscribed.has(lease)) this.listener.renewSoon(lease);
     });
   }
 

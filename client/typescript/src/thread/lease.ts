@@ -72,6 +72,11 @@ export class Lease {
     return sharedNow() - performance.now() + this.validUntil - this.durationMs / 5;
   }
 
+  /** Whether the lease can be renewed in one request with others. */
+  get batchable(): boolean {
+    return this.state === "held" && !this.transactional;
+  }
+
   /** The earliest time at which the lease needs attention. */
   get dueAt(): number {
     if (this.state !== "held" || this.forced) return Infinity;

@@ -112,10 +112,12 @@ export class Leases implements HeartbeatListener {
     this.#heartbeat = undefined;
     if (problem && this.#leases.size > 0) this.outbox.warn("renewal failed; retrying", problem);
     // Renewing on a new stream also restores the server's signals.
-    for (const lease of this.#leases.values()) {
-      lease.renewSoon();
-      this.#schedule(lease.dueAt);
-    }
+    for (const lease of this.#leases.values()) this.renewSoon(lease);
+  }
+
+  renewSoon(lease: Lease): void {
+    lease.renewSoon();
+    this.#schedule(lease.dueAt);
   }
 
   #schedule(at: number): void {
@@ -131,9 +133,7 @@ export class Leases implements HeartbeatListener {
     const leases = [...this.#leases.values()];
     for (const lease of leases) if (lease.dueAt <= now) this.#enforceLimits(lease, now);
 
-    const batch = leases.filter(
-      (lease) => lease.state === "held" && !lease.transactional && lease.batchFrom <= now,
-    );
+    const batch = leases.filter((lease) => lease.batchable && lease.batchFrom <= now);
     if (batch.some((lease) => lease.renewAt <= now)) {
       for (const lease of batch) lease.renewAt = lease.batchFrom = Infinity;
       this.#heartbeat ??= new Heartbeat(this.connection, this);
