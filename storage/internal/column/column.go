@@ -21,7 +21,7 @@ const (
 	lasting = "queue_id, create_time, claim_time, worker_id, idempotency_key, " + Content + ", payload_bytes, payload"
 	// Fixed lists the columns that keep their values when a message finishes.
 	Fixed = lasting + ", limit_base"
-	// Copied adds the columns that a settlement can change. The completed table has no checkpoint.
+	// Copied adds the columns that a renewal can change. The completed table has no checkpoint.
 	Copied = Fixed + ", progress, checkpoint_data"
 	// Redriven lists the columns that keep their values when a message is redriven.
 	Redriven = lasting + ", progress, checkpoint_data"
