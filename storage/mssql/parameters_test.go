@@ -2,6 +2,7 @@ package mssql
 
 import (
 	"go/ast"
+	"go/build"
 	"go/importer"
 	"go/parser"
 	"go/token"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -37,9 +39,13 @@ func TestParameters_HaveOneTypeEach_NoRace(t *testing.T) {
 	require.Equal(t, []string{"datetime2(6)"}, declared["now"])
 }
 
+// disableCgo keeps the importer from running a C compiler for package net. There may be none.
+var disableCgo = sync.OnceFunc(func() { build.Default.CgoEnabled = false })
+
 // DeclaredTypes returns the SQL types of each argument name that package sqlengine uses.
 func DeclaredTypes(t *testing.T) map[string][]string {
 	t.Helper()
+	disableCgo()
 	fset := token.NewFileSet()
 	paths, err := filepath.Glob("../internal/sqlengine/*.go")
 	require.NoError(t, err)
