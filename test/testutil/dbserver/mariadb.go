@@ -39,6 +39,7 @@ func newMariaDB(t testing.TB, o Options) *MariaDB {
 		program := os.Getenv("QUEUEBOX_TEST_MARIADBD")
 		if program == "" {
 			program = need.Program(t, "mariadbd")
+			need.Program(t, "mariadb-install-db") // Debian installs it in another directory
 		}
 		m.BinDir = filepath.Dir(program)
 	}
