@@ -403,3 +403,22 @@ def test_recorded_messages_name_their_task():
         client.queue("q").enqueue(1)
         client.queue("q").task("receipt").enqueue(1)
     assert [message.task for message in recorded] == ["", "receipt"]
+
+
+def test_stored_error_shows_the_handler_and_the_origin(client, queue):
+    def origin():
+        raise OSError("x" * 5000)
+
+    def library(depth):
+        return library(depth - 1) if depth else origin()
+
+    worker = Worker(client)
+
+    @worker.handler(queue)
+    def notify(job):
+        library(10)
+
+    with worker, pytest.raises(MessageFailedError) as caught:
+        queue.enqueue(1, max_attempts=1).result(60)
+    frames = re.findall(r"(?m)^  at (\w+) \(.*:\d+\)$", caught.value.last_error)
+    assert frames == ["origin", "library", "library", "library", "notify"]

@@ -22,6 +22,8 @@ _TEMPORARY_CODES = {
 # gRPC reports the HTTP statuses 404 and 403 with the first two codes.
 _PROXY_CODES = {Code.UNIMPLEMENTED, Code.PERMISSION_DENIED, Code.RESOURCE_EXHAUSTED}
 _THROTTLED_REASONS = {ErrorReason.TOO_MANY_WAITERS, ErrorReason.PRINCIPAL_LIMIT}
+# The packages whose frames lie between a worker and its handler.
+_HANDLER_CALLERS = {"queuebox", "asgiref", "asyncio", "concurrent", "contextlib"}
 CLAIM_ENDED_REASONS = {
     ErrorReason.CLAIM_LOST,
     ErrorReason.CLAIM_SETTLED,
@@ -147,7 +149,7 @@ def describe(error: BaseException) -> str:
 
 
 def explain(error: BaseException, text: str | None = None) -> str:
-    """Returns an exception with its causes and innermost frames. `text` replaces its own line."""
+    """Returns an exception with its causes and five of its frames. `text` replaces its own line."""
     chain = [error]
     for e in chain:  # The loop also visits the exceptions that it appends.
         members = e.exceptions if hasattr(type(e), "subgroup") else ()  # type: ignore[attr-defined]
@@ -156,9 +158,20 @@ def explain(error: BaseException, text: str | None = None) -> str:
                 chain.append(cause)
     lines = [describe(error) if text is None else text]
     lines += [f"caused by: {describe(cause)}" for cause in chain[1:]]
-    frames = traceback.extract_tb(error.__traceback__, -5)[::-1] if text is None else []
-    lines = [sanitize(line, (1500 if frames else 2000) // len(lines)) for line in lines]
-    return "\n".join(lines + [f"  at {f.name} ({f.filename}:{f.lineno})" for f in frames]).strip()
+    frames = sanitize("\n".join(_frames(error)), 1000) if text is None else ""
+    room = (2000 - len(frames.encode())) // len(lines) - 1
+    return "\n".join([*(sanitize(line, room) for line in lines), frames]).strip()
+
+
+def _frames(error: BaseException) -> list[str]:
+    """Returns two frames that show where the error arose, and three that lead to the handler."""
+    frames = [
+        f"  at {frame.f_code.co_name} ({frame.f_code.co_filename}:{line})"
+        for frame, line in traceback.walk_tb(error.__traceback__)
+        if str(frame.f_globals.get("__name__")).partition(".")[0] not in _HANDLER_CALLERS
+    ]
+    del frames[3:-2]
+    return frames[::-1]
 
 
 def sanitize(text: str, max_bytes: int = 2000) -> str:
