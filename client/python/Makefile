@@ -51,8 +51,8 @@ stubs: .venv/oldest/installed
 	rm .venv/stubs/queuebox/v1/message_pb2_grpc.py
 
 INTERPRETER = $(PYTHON)
-.venv/oldest/installed: INTERPRETER = $(PYTHON_OLDEST)
-$(DJANGO:%=.venv/%/installed): INTERPRETER = $(PYTHON_DJANGO)
+.venv/oldest/installed .venv/django-oldest/installed: INTERPRETER = $(PYTHON_OLDEST)
+.venv/django-newest/installed: INTERPRETER = $(PYTHON_DJANGO)
 $(DJANGO:%=.venv/%/installed): requirements/django.txt
 
 .venv/%/installed: requirements/%.txt

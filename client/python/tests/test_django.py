@@ -3,6 +3,8 @@
 import importlib
 import json
 import os
+import re
+import shlex
 import sqlite3
 import subprocess
 import sys
@@ -14,20 +16,22 @@ from functools import partial
 
 import pytest
 from asgiref.sync import async_to_sync
-from conftest import running, serve
+from conftest import SERVER, TESTS, running, serve
 from django.conf import global_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
-from django.tasks import signals, task_backends
-from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils import timezone
+from shop import TASKS_MODULE
 from test_transactions import connect, django_settings, new_database, query
 
 from queuebox import Client, QueueBoxError, QueueSettings
 from queuebox.django import QueueBoxBackend
+from queuebox.django._tasks_api import TaskResultDoesNotExist, signals, task_backends
 from queuebox.django._worker import create_worker
+
+TaskResultMismatch = importlib.import_module(f"{TASKS_MODULE}.exceptions").TaskResultMismatch
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +65,7 @@ def settings(database, queue):
         "TASKS": {
             "default": backend | {"OPTIONS": options | {"database": "default"}},
             "remote": backend | {"OPTIONS": options},
-            "immediate": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"},
+            "immediate": {"BACKEND": f"{TASKS_MODULE}.backends.immediate.ImmediateBackend"},
         },
     }
 
@@ -534,3 +538,37 @@ def test_command_finishes_its_task_after_sigterm(settings, task, queue, url, tab
             assert any("worker stopping" in line for line in worker.stderr)
         assert worker.wait() == 0
     assert task("insert").get_result(result.id).return_value == 1
+
+
+def documented(start):
+    """Returns the code block of the Django page that has the given start."""
+    page = (TESTS.parents[2] / "docs/frameworks/django.md").read_text()
+    return re.search(f"\n({re.escape(start)}.*?)```", page, re.DOTALL)[1]
+
+
+def test_documented_periodic_task_needs_no_payload(task, queue, database):
+    command = documented("queuebox-server schedules put").replace("orders", queue.name)
+    with working(queue):
+        arguments = shlex.split(command)[1:]
+        subprocess.run([SERVER, *arguments], env={"QUEUEBOX_SERVER": database[1]}, check=True)
+        assert queue.run_schedule("tidy").result(60) == "tidied"
+
+
+def test_documented_unique_task_runs_once(task, queue):
+    names = {"ship": task("add"), "order_id": 7}
+    with transaction.atomic():
+        for _ in range(2):
+            exec(documented("from django.db import connection"), names)
+    [handle] = queue.claim(10, wait=60)
+    assert handle.data == {"args": [7]}
+    handle.release()
+    with working(queue):
+        assert queue.result(handle.id, timeout=60) == 7
+    assert queue.claim() == []
+
+
+@pytest.mark.parametrize("name", ["connect", "connect_async"])
+def test_stored_error_shows_the_line_of_the_task(task, queue, name):
+    with working(queue):
+        [error] = finish(task(name).enqueue()).errors
+    assert re.search(rf"at {name} \(.*tasks.py:\d+\)$", error.traceback)

@@ -1,20 +1,40 @@
 import asyncio
+import smtplib
 import threading
 from contextlib import ExitStack
 from functools import wraps
+from importlib import import_module
 
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
-from django.tasks import task
 from django.utils import timezone, translation
 
 from queuebox.django import complete
+
+from . import TASKS_MODULE
+
+task = import_module(TASKS_MODULE).task
 
 
 def sql(statement):
     with connection.cursor() as cursor:
         cursor.execute(statement)
         return cursor.fetchone()[0] if cursor.description else None
+
+
+@task
+def tidy():
+    return "tidied"
+
+
+@task
+def connect():
+    smtplib.SMTP("127.0.0.1", 1)
+
+
+@task
+async def connect_async():
+    smtplib.SMTP("127.0.0.1", 1)
 
 
 @task

@@ -6,11 +6,11 @@ from functools import partial
 from django.core.exceptions import SynchronousOnlyOperation
 from django.core.management import CommandError, call_command
 from django.db import transaction
-from django.tasks.exceptions import TaskResultDoesNotExist
 from django.test import TestCase, TransactionTestCase
 from django.utils import translation
 
 from queuebox import QueueBoxError
+from queuebox.django._tasks_api import TaskResultDoesNotExist
 from queuebox.django.testing import capture_tasks, run_task
 
 from . import tasks

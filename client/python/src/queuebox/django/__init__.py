@@ -2,8 +2,8 @@
 
 import django
 
-if django.VERSION < (6,):
-    raise ImportError(f"queuebox.django needs Django 6.0 or later, not {django.get_version()}")
+if django.VERSION < (5, 2):
+    raise ImportError(f"queuebox.django needs Django 5.2 or later, not {django.get_version()}")
 
 from ._backend import QueueBoxBackend
 from ._worker import JobContext, complete

@@ -17,19 +17,23 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.transaction import TransactionManagementError
-from django.tasks import Task, TaskResult, TaskResultStatus
-from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.base import TaskError
-from django.tasks.exceptions import TaskResultDoesNotExist
-from django.tasks.signals import task_enqueued
 from django.utils.asyncio import async_unsafe
-from django.utils.json import normalize_json
 from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import get_default_timezone, is_naive, make_aware, make_naive
 
 from .. import Client, EnqueueOptions, JsonCodec, MessageState, Queue, QueueBoxError, QueueSettings
 from .._arguments import new_key
 from ._commits import AfterCommits, in_atomic, in_manual_transaction, is_manual
+from ._tasks_api import (
+    BaseTaskBackend,
+    Task,
+    TaskError,
+    TaskResult,
+    TaskResultDoesNotExist,
+    TaskResultStatus,
+    normalize_json,
+    signals,
+)
 
 _OPTIONS = ("client", "database", "queues", "testing")
 _STATUSES = {
@@ -58,6 +62,13 @@ class Call:
     kwargs: dict[str, Any] = field(default_factory=dict)
 
 
+class _CallCodec(JsonCodec[Call]):
+    """Reads an empty payload, which is a schedule's default, as a call without arguments."""
+
+    def decode(self, payload: bytes) -> Call:
+        return super().decode(payload or b"{}")
+
+
 class _ReturnValueCodec(JsonCodec[Any]):
     """Accepts the return values that Django's own backends accept."""
 
@@ -65,6 +76,7 @@ class _ReturnValueCodec(JsonCodec[Any]):
         return super().encode(normalize_json(value))
 
 
+_CALLS = _CallCodec(Call)
 RETURN_VALUES = _ReturnValueCodec()
 
 
@@ -170,7 +182,7 @@ class QueueBoxBackend(BaseTaskBackend):
                 queue.enqueue(call, **options)
 
         def announce() -> None:
-            task_enqueued.send(type(self), task_result=result)
+            signals.task_enqueued.send(type(self), task_result=result)
 
         def store_and_announce() -> None:
             store()
@@ -230,7 +242,7 @@ class QueueBoxBackend(BaseTaskBackend):
 
     def _queue(self, name: str, task: str) -> Queue[Call, Any]:
         declared = None if self.testing else self._settings.get(name)
-        return self.client.queue(name, settings=declared).task(task, Call, RETURN_VALUES)
+        return self.client.queue(name, settings=declared).task(task, _CALLS, RETURN_VALUES)
 
     def _result(self, task: Task, result_id: str, enqueued: float, call: Call) -> TaskResult:
         return Result(

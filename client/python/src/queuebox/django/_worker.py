@@ -12,10 +12,7 @@ from typing import Any
 from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, close_old_connections, connections, reset_queries
-from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus
-from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
-from django.utils.json import normalize_json
 
 from .. import Job, QueueBoxError, Reject, Snooze, Worker
 from .._codecs import encode_result
@@ -24,6 +21,7 @@ from .._handler import Unhandled, refuse_unrun_work
 from .._transactions import _AUTOCOMMIT, _SAVEPOINT
 from ._backend import RETURN_VALUES, Call, Dropped, QueueBoxBackend, known_tasks, task_error, update
 from ._commits import is_manual
+from ._tasks_api import Task, TaskContext, TaskResult, TaskResultStatus, normalize_json, signals
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,7 +127,7 @@ def run_attempt(
     around: Callable[[], AbstractContextManager[None]] = nullcontext,
 ) -> object:
     """Runs the task's function inside `around`, updates `result` and sends Django's signals."""
-    task_started.send_robust(type(backend), task_result=result)
+    signals.task_started.send_robust(type(backend), task_result=result)
     final = 0 < job.max_attempts <= job.attempt
     try:
         with around():
@@ -150,7 +148,7 @@ def run_attempt(
             update(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
         elif result.status == TaskResultStatus.RUNNING:
             update(result, status=TaskResultStatus.READY)
-        task_finished.send_robust(type(backend), task_result=result)
+        signals.task_finished.send_robust(type(backend), task_result=result)
     return value
 
 

@@ -7,13 +7,12 @@ from itertools import islice
 from unittest.mock import patch
 
 from django.db import connections
-from django.tasks import TaskResult, task_backends
-from django.tasks.base import TASK_REFRESH_ATTRS
 from django.test import TestCase
 
 from .. import Job
 from ..testing import run_handler
 from ._backend import Call, recorded, update
+from ._tasks_api import TASK_REFRESH_ATTRS, TaskResult, task_backends
 from ._worker import run_attempt, start_attempt
 
 __all__ = ["capture_tasks", "run_task"]

@@ -4,10 +4,10 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
-from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 
 from queuebox import QueueBoxError
 from queuebox.django._backend import QueueBoxBackend, known_tasks
+from queuebox.django._tasks_api import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 from queuebox.django._worker import create_worker
 
 
