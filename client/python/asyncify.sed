@@ -6,6 +6,7 @@ s/\b(Client|Queue|Enqueued|StartedBatch|Handle|Worker)\b/Async\1/g
 /def (queue|task|member)\(/!s/^    def /    async def /
 s/__(enter|exit)__/__a\1__/
 s/\bblock\(/await wrap_future(/
+s/self\._run\(/await self._run_async(/
 s/self\._core\.close\(\)/await to_thread(self._core.close)/
 s/self\.(close|queue\.\w+)\(/await &/
 s/import execute$/&_async/

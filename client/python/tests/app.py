@@ -95,7 +95,7 @@ def web(call_before_fork):
         start_response("200 OK", [])
         target = Client(timeout=60).queue(queue.name) if environ["PATH_INFO"] == "/new" else queue
         try:
-            target.enqueue("child")
+            target.enqueue(environ["QUERY_STRING"] or "child")
         except QueueBoxError as error:
             return [str(error).encode()]
         return [b"enqueued"]

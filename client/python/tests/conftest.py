@@ -31,9 +31,9 @@ def python(*arguments):
 
 
 @contextmanager
-def serve(storage, *flags):
+def serve(storage, *flags, listen="127.0.0.1:0"):
     """Runs a server and yields its address."""
-    flags += ("--listen=127.0.0.1:0", "--http-listen=off", "--metrics-listen=off")
+    flags += (f"--listen={listen}", "--http-listen=off", "--metrics-listen=off")
     flags += ("--log-format=json", "--auto-migrate")
     flags += (
         f"--storage={storage}",

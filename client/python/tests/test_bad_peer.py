@@ -1,5 +1,8 @@
 """Responses that a QueueBox server never sends."""
 
+import os
+import signal
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -80,3 +83,37 @@ def test_claims_and_settlements_outlast_the_errors_of_a_proxy():
     with peer("WorkerService", Claim=claim, BatchSettle=settle) as client:
         [handle] = client.queue("q").claim()
         handle.complete()
+
+
+def never_answer(action):
+    def respond(request, context):
+        ended = threading.Event()
+        context.add_callback(ended.set)
+        action()
+        ended.wait()
+        return b""
+
+    return respond
+
+
+def test_close_ends_a_blocking_call():
+    respond = never_answer(lambda: client.close())
+    with (
+        peer("ProducerService", timeout=600, Enqueue=respond) as client,
+        pytest.raises(QueueBoxError, match="the client is closed") as caught,
+    ):
+        client.queue("q").enqueue(1, idempotency_key="k")
+    assert caught.value.outcome_unknown
+
+
+def test_ctrl_c_ends_a_blocking_call():
+    respond = never_answer(lambda: os.kill(os.getpid(), signal.SIGINT))
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with (
+            peer("ProducerService", timeout=600, Enqueue=respond) as client,
+            pytest.raises(KeyboardInterrupt),
+        ):
+            client.queue("q").enqueue(1)
+    finally:
+        signal.signal(signal.SIGINT, previous)

@@ -4,11 +4,13 @@ import json
 import pickle
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 
 import pytest
 from conftest import SERVER, python, serve
+from google.protobuf.empty_pb2 import Empty
 
 from queuebox import (
     AsyncClient,
@@ -170,3 +172,53 @@ def test_renewal_falls_back_to_unary_calls_at_the_stream_limit(tmp_path):
         for handle in handles:
             queues[0].cancel(handle.id)
         assert [handle.cancellation.wait(60) for handle in handles] == ["cancelled"] * 2
+
+
+def test_short_calls_run_on_the_callers_thread(queue):
+    callers = set()
+
+    def token():
+        callers.add(threading.current_thread())
+        return "unused"
+
+    before = set(threading.enumerate())
+    with Client(token=token, timeout=60) as client:
+        own = client.queue(queue.name)
+        own.declare()
+        sent = own.enqueue(1)
+        assert (sent.state().state, sent.cancel()) == ("PENDING", "CANCELLED")
+        own.cancel_batch(own.start_batch([own.member(1)], 2).key)
+        assert own.list_schedules() == []
+        assert set(threading.enumerate()) <= before
+    assert callers == {threading.current_thread()}
+
+
+def test_calls_survive_the_replacement_of_their_channel(client, queue):
+    def enqueue(n):
+        if n % 10 == 0:
+            client._core.transport._disconnect()
+        queue.enqueue(n)
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(enqueue, range(200)))
+    assert sorted(handle.data for handle in queue.claim(1000)) == list(range(200))
+
+
+def test_call_on_a_channel_that_was_just_closed_is_not_applied(client):
+    transport = client._core.transport
+    with pytest.raises(QueueBoxError) as caught, transport.method("Check") as check:
+        transport._disconnect()
+        check(Empty())
+    assert (caught.value.code, caught.value.outcome_unknown) == ("UNAVAILABLE", False)
+
+
+def test_slow_token_callback_is_named_as_the_cause(queue):
+    def token():
+        time.sleep(0.3)
+        return "unused"
+
+    with (
+        Client(token=token, timeout=0.2) as client,
+        pytest.raises(QueueBoxError, match="was not applied: the token callback"),
+    ):
+        client.queue(queue.name).enqueue(1)

@@ -3,10 +3,59 @@ import os
 import signal
 import socket
 import sys
-from contextlib import closing
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
-from conftest import python, running
+from conftest import python, running, serve
+
+from queuebox import Client
+
+
+@contextmanager
+def gunicorn(arguments):
+    """Runs two Gunicorn workers, and yields a function that returns the body for a path."""
+
+    def get(path):
+        with closing(http.client.HTTPConnection(*listener.getsockname(), timeout=60)) as web:
+            web.request("GET", path)
+            return web.getresponse().read().decode()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        fd = listener.fileno()
+        command = f"-m gunicorn --no-control-socket -t 0 -w 2 -b fd://{fd} {arguments}".split()
+        with running(sys.executable, *command, pass_fds=[fd], start_new_session=True) as process:
+            yield get
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    "options", ["", "--preload", "--threads 4", "--threads 4 --preload", "-k gevent"]
+)
+def test_gunicorn_enqueues_through_a_restart_of_the_server(tmp_path, monkeypatch, options):
+    storage = f"sqlite://{tmp_path}/db"
+    numbers = [str(n) for n in range(200)]
+    killed = threading.Event()
+
+    def view(number):
+        if int(number) >= 100:
+            killed.wait()
+        return get(f"/?{number}")
+
+    with ExitStack() as stack:
+        with serve(storage) as address:
+            monkeypatch.setenv("QUEUEBOX_SERVER", address)
+            get = stack.enter_context(gunicorn(f"{options} app:web(False)"))
+            pool = stack.enter_context(ThreadPoolExecutor(8))
+            stack.callback(killed.set)
+            responses = [pool.submit(view, number) for number in numbers]
+            responses[30].result()
+        killed.set()
+        with serve(storage, listen=address), Client(timeout=60) as client:
+            assert {response.result() for response in responses} == {"enqueued"}
+            stored = [handle.data for handle in client.queue("app").claim(1000)]
+    assert sorted(stored) == sorted(numbers)
 
 
 @pytest.mark.parametrize(
@@ -15,18 +64,9 @@ from conftest import python, running
 )
 def test_gunicorn(queue, monkeypatch, call_before_fork, response, stored):
     monkeypatch.setenv("QUEUE", queue.name)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        fd = listener.fileno()
-        command = f"-m gunicorn --preload --no-control-socket -w 2 -b fd://{fd}".split()
-        command.append(f"app:web({call_before_fork})")
-        with running(sys.executable, *command, pass_fds=[fd], start_new_session=True) as gunicorn:
-            for path in ("/inherited", "/new"):
-                with closing(
-                    http.client.HTTPConnection(*listener.getsockname(), timeout=60)
-                ) as web:
-                    web.request("GET", path)
-                    assert response in web.getresponse().read().decode()
-            os.killpg(gunicorn.pid, signal.SIGKILL)
+    with gunicorn(f"--preload app:web({call_before_fork})") as get:
+        for path in ("/inherited", "/new"):
+            assert response in get(path)
     assert [handle.data for handle in queue.claim(10)] == stored
 
 
@@ -87,8 +127,7 @@ def test_enqueue_at_exit(queue, monkeypatch, used):
     monkeypatch.setenv("QUEUE", queue.name)
     register = "import app, atexit; atexit.register(app.queue.enqueue, 1)"
     run = python("-c", f"{register}; {used} and app.queue.declare()")
-    refused = "Python 3.12 cannot start" in run.stderr and sys.version_info[:2] == (3, 12)
-    assert [handle.data for handle in queue.claim()] == ([] if refused else [1])
+    assert [handle.data for handle in queue.claim()] == [1], run.stderr
 
 
 def test_exit_function_that_runs_after_the_client_closes(queue):
@@ -97,7 +136,7 @@ def test_exit_function_that_runs_after_the_client_closes(queue):
     assert "atexit" in run.stderr.splitlines()[-1]
 
 
-@pytest.mark.parametrize("call", ["queue.enqueue(1)", "worker.run()"])
+@pytest.mark.parametrize("call", ["queue.claim()", "worker.run()"])
 @pytest.mark.parametrize(
     "patch",
     ["import gevent.monkey; gevent.monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"],

@@ -75,13 +75,13 @@ class AsyncQueue(BaseQueue[T, R]):
         A declaration that a worker made at its start is kept.
         The default is the queue's own `settings`. The response has `applied` and `differences`.
         """
-        return await wrap_future(self._declare(settings))
+        return await self._run_async(self._declare(settings))
 
     async def state(
         self, message_id: str | None = None, *, idempotency_key: str | None = None
     ) -> MessageStatus[R]:
         """Returns a message's state without waiting for it to finish."""
-        return self._status(await wrap_future(self._state(message_id, idempotency_key)))
+        return self._status(await self._run_async(self._state(message_id, idempotency_key)))
 
     async def enqueue(self, data: T, **options: Unpack[EnqueueOptions]) -> AsyncEnqueued[R]:
         """Stores a message.
@@ -89,7 +89,7 @@ class AsyncQueue(BaseQueue[T, R]):
         Without an idempotency key, it gets a generated one, so that the request can be retried.
         If the server stays unavailable, `outcome_unknown` says whether it may have been stored.
         """
-        response = await wrap_future(self._enqueue(data, options))
+        response = await self._run_async(self._enqueue(data, options))
         return AsyncEnqueued(self, response.message_id, response.duplicate)
 
     async def enqueue_batch(self, items: Iterable[T | NewMessage[T]]) -> list[AsyncEnqueued[R]]:
@@ -97,7 +97,7 @@ class AsyncQueue(BaseQueue[T, R]):
 
         For messages that a callback waits for, use `start_batch`.
         """
-        responses = await wrap_future(self._enqueue_batch(items))
+        responses = await self._run_async(self._enqueue_batch(items))
         return [AsyncEnqueued(self, r.message_id, r.duplicate) for r in responses]
 
     def member(self, data: T, **options: Unpack[EnqueueOptions]) -> Member:
@@ -120,15 +120,15 @@ class AsyncQueue(BaseQueue[T, R]):
         Without `idempotency_key`, each call generates a key. Choose one to recover from a crash or
         an interruption too.
         """
-        key, sent = self._start_batch(members, data, options)
-        *stored, last = await wrap_future(sent)
+        key, send = self._start_batch(members, data, options)
+        *stored, last = await self._run_async(send)
         duplicate = last.duplicate and bool(options.get("idempotency_key"))
         callback = AsyncEnqueued(self, last.message_id, duplicate)
         return AsyncStartedBatch(key if stored else "", [r.message_id for r in stored], callback)
 
     async def get_batch(self, key: str) -> Batch:
         """Returns a batch whose home is this queue, or fails with the reason BATCH_NOT_FOUND."""
-        return await wrap_future(self._submit(partial(self._batches.get, key)))
+        return await self._run_async(partial(self._batches.get, key))
 
     async def cancel_batch(self, key: str) -> Batch:
         """Closes a batch, and cancels first its callbacks and then its unfinished members.
@@ -136,11 +136,11 @@ class AsyncQueue(BaseQueue[T, R]):
         A running member stays unfinished until its handler stops. A large batch takes several
         requests, each with its own timeout. After an error, call this method again.
         """
-        return await wrap_future(self._submit(partial(self._batches.cancel, key)))
+        return await self._run_async(partial(self._batches.cancel, key))
 
     async def release_batch(self, key: str) -> Batch:
         """Stops a batch's dead and cancelled members from holding its callbacks."""
-        return await wrap_future(self._submit(partial(self._batches.release, key)))
+        return await self._run_async(partial(self._batches.release, key))
 
     async def enqueue_in(
         self, connection: object, data: T, **options: Unpack[EnqueueOptions]
@@ -187,7 +187,7 @@ class AsyncQueue(BaseQueue[T, R]):
         The state is CANCELLED, or PROCESSING if a handler has been asked to stop. A message
         that is COMPLETED or DEAD keeps its state.
         """
-        return await wrap_future(self._cancel(message_id, idempotency_key))
+        return await self._run_async(self._cancel(message_id, idempotency_key))
 
     async def claim(
         self, max_messages: int = 1, *, lease: Duration = 0, wait: Duration = 0
@@ -232,31 +232,31 @@ class AsyncQueue(BaseQueue[T, R]):
         m = self._request(data, {"attributes": attributes, "group_key": group_key})
         s.payload, s.content_type, s.group_key = m.payload, m.content_type, m.group_key
         s.attributes.update(m.attributes)
-        return await wrap_future(self._submit(partial(self._schedules.put, s)))
+        return await self._run_async(partial(self._schedules.put, s))
 
     async def get_schedule(self, name: str) -> Schedule:
         """Returns a schedule. If there is none, the error's reason is SCHEDULE_NOT_FOUND."""
-        return await wrap_future(self._submit(partial(self._schedules.get, name)))
+        return await self._run_async(partial(self._schedules.get, name))
 
     async def list_schedules(self) -> list[Schedule]:
         """Returns all schedules of the queue, including those of its tasks."""
-        return await wrap_future(self._submit(self._schedules.all))
+        return await self._run_async(self._schedules.all)
 
     async def delete_schedule(self, name: str) -> None:
         """Deletes a schedule, but not the messages that it has enqueued."""
-        await wrap_future(self._submit(partial(self._schedules.delete, name)))
+        await self._run_async(partial(self._schedules.delete, name))
 
     async def pause_schedule(self, name: str) -> Schedule:
         """Stops a schedule from enqueueing messages."""
-        return await wrap_future(self._submit(partial(self._schedules.pause, name)))
+        return await self._run_async(partial(self._schedules.pause, name))
 
     async def resume_schedule(self, name: str) -> Schedule:
         """Continues a paused schedule. The ticks during the pause are not enqueued."""
-        return await wrap_future(self._submit(partial(self._schedules.resume, name)))
+        return await self._run_async(partial(self._schedules.resume, name))
 
     async def run_schedule(self, name: str) -> AsyncEnqueued[R]:
         """Enqueues a schedule's message now, even if the schedule is paused."""
-        message_id = await wrap_future(self._submit(partial(self._schedules.run, name)))
+        message_id = await self._run_async(partial(self._schedules.run, name))
         return AsyncEnqueued(self, message_id, False)
 
     async def preview_schedule(
@@ -270,7 +270,7 @@ class AsyncQueue(BaseQueue[T, R]):
     ) -> list[datetime]:
         """Returns up to 100 next ticks of `cron` or `every`, or else of the schedule `name`."""
         s, count = timing(self.name, name, cron, every, time_zone), integer("count", count, 1, 100)
-        return await wrap_future(self._submit(partial(self._schedules.preview, s, count)))
+        return await self._run_async(partial(self._schedules.preview, s, count))
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,8 @@
-"""The parts that the sync and asyncio APIs share. Each operation returns a future."""
+"""The parts that the sync and asyncio APIs share.
+
+A short call is returned as an operation, for the API to run. Any other is started on the client
+thread, and returned as a future.
+"""
 
 import asyncio
 import weakref
@@ -27,7 +31,7 @@ from ._core import Core, dead_reason, message_state, result_dropped
 from ._endpoint import Endpoint, File
 from ._errors import invalid
 from ._renewer import MAX_BATCH
-from ._runtime import Runtime
+from ._runtime import Operation, Runtime, V
 from ._schedules import Schedules
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
@@ -67,8 +71,10 @@ class BaseClient:
 
         Args:
             address: HOST or HOST:PORT. The default is QUEUEBOX_SERVER, or else 127.0.0.1:7420.
-            token: A bearer token, or a function that returns one for each request. The function
-                runs on a separate thread. The default is QUEUEBOX_TOKEN_FILE or QUEUEBOX_TOKEN.
+            token: A bearer token, or a function that returns one for each request. Several threads
+                can call it at once. For a short blocking call, such as an enqueue, it runs on the
+                caller's thread and has no timeout. The default is QUEUEBOX_TOKEN_FILE or
+                QUEUEBOX_TOKEN.
             tls: Whether to use TLS. By default, only a loopback address without `ca_file` and
                 `cert_file` uses plaintext. False is insecure on an untrusted network.
             ca_file: A PEM file of CAs to trust instead of the system's.
@@ -131,6 +137,12 @@ class BaseQueue(Generic[T, R]):
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r})"
 
+    def _run(self, operation: Operation[V]) -> V:
+        return self._core.runtime.run(operation)
+
+    async def _run_async(self, operation: Operation[V]) -> V:
+        return await asyncio.wrap_future(self._submit(operation))
+
     def _request(self, data: T, options: EnqueueOptions, path: str = "") -> EnqueueRequest:
         request = enqueue_request(self.name, self._codecs[0], data, options, path)
         if self._task:
@@ -141,14 +153,14 @@ class BaseQueue(Generic[T, R]):
             self._core.declarer.add(self.name, self._settings)
         return request
 
-    def _declare(self, settings: QueueSettings | None) -> Future[DeclareQueueResponse]:
+    def _declare(self, settings: QueueSettings | None) -> Operation[DeclareQueueResponse]:
         request = (settings or self._settings or QueueSettings())._request(self.name)
         request.defer_to_workers = True
-        return self._submit(partial(self._core.declare, request))
+        return partial(self._core.declare, request)
 
-    def _state(self, message_id: str | None, key: str | None) -> Future[WaitMessageResponse]:
+    def _state(self, message_id: str | None, key: str | None) -> Operation[WaitMessageResponse]:
         request = WaitMessageRequest(**self._target(message_id, key))
-        return self._submit(partial(self._core.transport.call, "WaitMessage", request))
+        return partial(self._core.transport.call, "WaitMessage", request)
 
     def _status(self, r: WaitMessageResponse) -> MessageStatus[R]:
         state = message_state(r.state)
@@ -170,27 +182,29 @@ class BaseQueue(Generic[T, R]):
             refused=r.refused,
         )
 
-    def _enqueue(self, data: T, options: EnqueueOptions) -> Future[EnqueueResponse]:
-        return self._submit(partial(self._core.enqueue, self._request(data, options)))
+    def _enqueue(self, data: T, options: EnqueueOptions) -> Operation[EnqueueResponse]:
+        return partial(self._core.enqueue, self._request(data, options))
 
-    def _enqueue_batch(self, items: Iterable[T | NewMessage[T]]) -> Future[list[EnqueueResponse]]:
+    def _enqueue_batch(
+        self, items: Iterable[T | NewMessage[T]]
+    ) -> Operation[list[EnqueueResponse]]:
         if isinstance(items, str | bytes | dict) or not isinstance(items, Iterable):
             raise invalid("items", f"must be an iterable of messages, not {type(items).__name__}")
         messages = (item if isinstance(item, NewMessage) else NewMessage(item) for item in items)
         requests = [
             self._request(m.data, m.options, f"requests[{i}].") for i, m in enumerate(messages)
         ]
-        return self._submit(partial(self._core.enqueue_batch, requests))
+        return partial(self._core.enqueue_batch, requests)
 
     def _start_batch(
         self, members: Iterable[Member], data: T, options: EnqueueOptions
-    ) -> tuple[str, Future[list[EnqueueResponse]]]:
+    ) -> tuple[str, Operation[list[EnqueueResponse]]]:
         if options.get("after_batch"):
             raise invalid("after_batch", "is set by start_batch")
         key = options.get("idempotency_key") or new_key("batch-")
         callback = self._request(data, {**options, "idempotency_key": key, "after_batch": key})
         requests = start_requests(key, members, callback)
-        return key, self._submit(partial(self._core.start_batch, requests))
+        return key, partial(self._core.start_batch, requests)
 
     def _wait(
         self, message_id: str | None, key: str | None, timeout: Duration | None
@@ -199,9 +213,9 @@ class BaseQueue(Generic[T, R]):
         limit = None if timeout is None else seconds("timeout", timeout)
         return self._submit(partial(self._core.wait, request, limit))
 
-    def _cancel(self, message_id: str | None, key: str | None) -> Future[MessageState]:
+    def _cancel(self, message_id: str | None, key: str | None) -> Operation[MessageState]:
         request = CancelRequest(**self._target(message_id, key))
-        return self._submit(partial(self._core.cancel, request))
+        return partial(self._core.cancel, request)
 
     def _target(self, message_id: str | None, key: str | None) -> dict[str, Any]:
         if (message_id is None) == (key is None):

@@ -1,4 +1,4 @@
-"""The operations behind both APIs. Every coroutine runs on the client thread."""
+"""The operations behind both APIs. _runtime.py says on which thread each runs."""
 
 import asyncio
 import math

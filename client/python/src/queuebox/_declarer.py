@@ -1,6 +1,6 @@
 """Declares a producer's queue settings in the background.
 
-It does not use the client thread or its channel, after which a process cannot fork. Each try has
+It does not use the client's thread or channel, after which a process cannot fork. Each try has
 its own channel, and a fork waits until that is closed.
 """
 

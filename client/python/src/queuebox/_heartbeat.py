@@ -30,7 +30,8 @@ class HeartbeatStream:
         self._sequence = 0
         self._waiting: dict[int, _Answer] = {}
         self._requests: SimpleQueue[HeartbeatRequest | None] = SimpleQueue()
-        self._call = transport.method("Heartbeat")(iter(self._requests.get, None), metadata=headers)
+        with transport.method("Heartbeat") as stub:
+            self._call = stub(iter(self._requests.get, None), metadata=headers)
         start_thread("heartbeat", self._read)
 
     def ping(self, timeout: float) -> None:

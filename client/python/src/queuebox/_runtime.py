@@ -1,8 +1,11 @@
-"""The client thread, which runs all retries, renewals and settlements on a private event loop.
+"""Runs the client's operations, which are coroutines, on the client thread or the caller's.
 
-The sync and asyncio APIs both submit coroutines to this thread and differ only in how they wait.
-Handlers, codecs and token callbacks never run on it, so they cannot delay a renewal. State that
-only this thread uses needs no locks.
+The client thread has a private event loop. It runs claims, renewals, settlements, long waits and
+every call of the asyncio API. Handlers, codecs and token callbacks never run on it, so they cannot
+delay a renewal. State that only this thread uses needs no locks.
+
+The blocking API makes its short calls on the caller's thread, because each change of thread waits
+for the GIL. There, the same coroutines block where they would otherwise suspend.
 """
 
 import asyncio
@@ -13,12 +16,13 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextlib import suppress
-from typing import Any, ClassVar, TypeVar
+from contextlib import closing, suppress
+from typing import Any, ClassVar, TypeVar, cast
 
 from ._errors import unusable
 
 V = TypeVar("V")
+Operation = Callable[[], Coroutine[Any, Any, V]]
 log = logging.getLogger("queuebox")
 
 
@@ -71,12 +75,35 @@ class Runtime:
     def __init__(self) -> None:
         self.on_close: list[Callable[[], None]] = []
         self._closed = ""  # The error text of later calls.
+        self._closing = threading.Event()
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._stop = asyncio.Event()
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    def submit(self, operation: Callable[[], Coroutine[Any, Any, V]]) -> Future[V]:
+    def run(self, operation: Operation[V]) -> V:
+        """Runs an operation on the caller's thread. It may wait only in `Transport.call`."""
+        self.check_process()
+        self.check_open()
+        self._mark_started()
+        with closing(operation()) as coroutine:
+            try:
+                coroutine.send(None)
+            except StopIteration as returned:
+                return cast(V, returned.value)
+        raise unusable("the client thread cannot make a blocking call, as from a log handler")
+
+    def on_client_thread(self) -> bool:
+        return self._thread is not None and self._thread.ident == threading.get_ident()
+
+    async def sleep(self, seconds: float) -> None:
+        """Waits on either kind of thread. Closing the client ends the wait."""
+        if self.on_client_thread():
+            await asyncio.sleep(seconds)
+        else:
+            self._closing.wait(seconds)
+
+    def submit(self, operation: Operation[V]) -> Future[V]:
         """Runs an operation on the client thread, with the caller's context variables."""
         self.check_process()
         if not threading.main_thread().is_alive():
@@ -94,8 +121,7 @@ class Runtime:
             if self._thread is None:
                 self.loop = asyncio.new_event_loop()
                 self._thread = start_thread("client", self._run)
-                Runtime._grpc_pid = os.getpid()
-                _started.add(self)
+                self._mark_started()
             return asyncio.run_coroutine_threadsafe(run(), self.loop)
 
     def post(self, callback: Callable[..., object], *args: object) -> None:
@@ -119,10 +145,13 @@ class Runtime:
             return
         with self._lock:
             self._closed = self._closed or why
+        self._closing.set()
         if self._thread:
             self.post(self._stop.set)
             if wait:
                 self._thread.join()
+        else:
+            self._clean_up()
 
     @staticmethod
     def check_process() -> None:
@@ -143,7 +172,14 @@ class Runtime:
             for task in tasks:
                 task.cancel()
             self.loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
+        self._clean_up()
+        self.loop.close()
+
+    def _mark_started(self) -> None:
+        Runtime._grpc_pid = os.getpid()
+        _started.add(self)
+
+    def _clean_up(self) -> None:
         for callback in reversed(self.on_close):
             callback()
-        self.loop.close()
         _started.discard(self)

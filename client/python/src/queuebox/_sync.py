@@ -75,13 +75,13 @@ class Queue(BaseQueue[T, R]):
         A declaration that a worker made at its start is kept.
         The default is the queue's own `settings`. The response has `applied` and `differences`.
         """
-        return block(self._declare(settings))
+        return self._run(self._declare(settings))
 
     def state(
         self, message_id: str | None = None, *, idempotency_key: str | None = None
     ) -> MessageStatus[R]:
         """Returns a message's state without waiting for it to finish."""
-        return self._status(block(self._state(message_id, idempotency_key)))
+        return self._status(self._run(self._state(message_id, idempotency_key)))
 
     def enqueue(self, data: T, **options: Unpack[EnqueueOptions]) -> Enqueued[R]:
         """Stores a message.
@@ -89,7 +89,7 @@ class Queue(BaseQueue[T, R]):
         Without an idempotency key, it gets a generated one, so that the request can be retried.
         If the server stays unavailable, `outcome_unknown` says whether it may have been stored.
         """
-        response = block(self._enqueue(data, options))
+        response = self._run(self._enqueue(data, options))
         return Enqueued(self, response.message_id, response.duplicate)
 
     def enqueue_batch(self, items: Iterable[T | NewMessage[T]]) -> list[Enqueued[R]]:
@@ -97,7 +97,7 @@ class Queue(BaseQueue[T, R]):
 
         For messages that a callback waits for, use `start_batch`.
         """
-        responses = block(self._enqueue_batch(items))
+        responses = self._run(self._enqueue_batch(items))
         return [Enqueued(self, r.message_id, r.duplicate) for r in responses]
 
     def member(self, data: T, **options: Unpack[EnqueueOptions]) -> Member:
@@ -120,15 +120,15 @@ class Queue(BaseQueue[T, R]):
         Without `idempotency_key`, each call generates a key. Choose one to recover from a crash or
         an interruption too.
         """
-        key, sent = self._start_batch(members, data, options)
-        *stored, last = block(sent)
+        key, send = self._start_batch(members, data, options)
+        *stored, last = self._run(send)
         duplicate = last.duplicate and bool(options.get("idempotency_key"))
         callback = Enqueued(self, last.message_id, duplicate)
         return StartedBatch(key if stored else "", [r.message_id for r in stored], callback)
 
     def get_batch(self, key: str) -> Batch:
         """Returns a batch whose home is this queue, or fails with the reason BATCH_NOT_FOUND."""
-        return block(self._submit(partial(self._batches.get, key)))
+        return self._run(partial(self._batches.get, key))
 
     def cancel_batch(self, key: str) -> Batch:
         """Closes a batch, and cancels first its callbacks and then its unfinished members.
@@ -136,11 +136,11 @@ class Queue(BaseQueue[T, R]):
         A running member stays unfinished until its handler stops. A large batch takes several
         requests, each with its own timeout. After an error, call this method again.
         """
-        return block(self._submit(partial(self._batches.cancel, key)))
+        return self._run(partial(self._batches.cancel, key))
 
     def release_batch(self, key: str) -> Batch:
         """Stops a batch's dead and cancelled members from holding its callbacks."""
-        return block(self._submit(partial(self._batches.release, key)))
+        return self._run(partial(self._batches.release, key))
 
     def enqueue_in(self, connection: object, data: T, **options: Unpack[EnqueueOptions]) -> str:
         """Stores a message when your transaction commits, without contacting the server.
@@ -185,7 +185,7 @@ class Queue(BaseQueue[T, R]):
         The state is CANCELLED, or PROCESSING if a handler has been asked to stop. A message
         that is COMPLETED or DEAD keeps its state.
         """
-        return block(self._cancel(message_id, idempotency_key))
+        return self._run(self._cancel(message_id, idempotency_key))
 
     def claim(
         self, max_messages: int = 1, *, lease: Duration = 0, wait: Duration = 0
@@ -230,31 +230,31 @@ class Queue(BaseQueue[T, R]):
         m = self._request(data, {"attributes": attributes, "group_key": group_key})
         s.payload, s.content_type, s.group_key = m.payload, m.content_type, m.group_key
         s.attributes.update(m.attributes)
-        return block(self._submit(partial(self._schedules.put, s)))
+        return self._run(partial(self._schedules.put, s))
 
     def get_schedule(self, name: str) -> Schedule:
         """Returns a schedule. If there is none, the error's reason is SCHEDULE_NOT_FOUND."""
-        return block(self._submit(partial(self._schedules.get, name)))
+        return self._run(partial(self._schedules.get, name))
 
     def list_schedules(self) -> list[Schedule]:
         """Returns all schedules of the queue, including those of its tasks."""
-        return block(self._submit(self._schedules.all))
+        return self._run(self._schedules.all)
 
     def delete_schedule(self, name: str) -> None:
         """Deletes a schedule, but not the messages that it has enqueued."""
-        block(self._submit(partial(self._schedules.delete, name)))
+        self._run(partial(self._schedules.delete, name))
 
     def pause_schedule(self, name: str) -> Schedule:
         """Stops a schedule from enqueueing messages."""
-        return block(self._submit(partial(self._schedules.pause, name)))
+        return self._run(partial(self._schedules.pause, name))
 
     def resume_schedule(self, name: str) -> Schedule:
         """Continues a paused schedule. The ticks during the pause are not enqueued."""
-        return block(self._submit(partial(self._schedules.resume, name)))
+        return self._run(partial(self._schedules.resume, name))
 
     def run_schedule(self, name: str) -> Enqueued[R]:
         """Enqueues a schedule's message now, even if the schedule is paused."""
-        message_id = block(self._submit(partial(self._schedules.run, name)))
+        message_id = self._run(partial(self._schedules.run, name))
         return Enqueued(self, message_id, False)
 
     def preview_schedule(
@@ -268,7 +268,7 @@ class Queue(BaseQueue[T, R]):
     ) -> list[datetime]:
         """Returns up to 100 next ticks of `cron` or `every`, or else of the schedule `name`."""
         s, count = timing(self.name, name, cron, every, time_zone), integer("count", count, 1, 100)
-        return block(self._submit(partial(self._schedules.preview, s, count)))
+        return self._run(partial(self._schedules.preview, s, count))
 
 
 @dataclass(frozen=True)

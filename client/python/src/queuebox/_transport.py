@@ -1,11 +1,16 @@
-"""gRPC calls and their retries. Every method runs on the client thread."""
+"""gRPC calls and their retries.
+
+`call` and `send` run on any thread. Except on the client thread, they block and never suspend.
+"""
 
 import asyncio
 import math
 import os
 import random
 import re
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from time import monotonic
 from typing import Any
@@ -48,6 +53,8 @@ class Transport:
         self.timeout = timeout
         self._token = token
         self._headers = _authorization(token) if token and not callable(token) else ()
+        # Guards opening and closing the channel. A signal handler may close it during a call.
+        self._lock = threading.RLock()
         self._channel: grpc.Channel
         self._methods: dict[str, Any] = {}
         self._last_response = -math.inf
@@ -55,23 +62,34 @@ class Transport:
         self._last_warning: dict[str, float] = {}
         runtime.on_close.append(self._disconnect)
 
-    def _disconnect(self) -> None:
-        if self._methods:
-            self._methods, self._reopen_at = {}, math.inf
-            self._channel.close()
+    def _open(self) -> dict[str, Any]:
+        with self._lock:
+            self.runtime.check_open()
+            if not self._methods:
+                # grpc.aio is not used, because it shares one poller with the application's loops.
+                self._channel = self.endpoint.open(USER_AGENT)
+                self._methods = _stubs(self._channel)
+            return self._methods
 
-    def method(self, name: str) -> Any:
-        """Returns an RPC's stub, and opens the channel on first use."""
+    def _disconnect(self) -> None:
+        """Closes the channel. Its calls fail with CANCELLED, and their outcome is unknown."""
+        with self._lock:
+            self._reopen_at = math.inf
+            if self._methods:
+                self._methods = {}
+                self._channel.close()
+
+    @contextmanager
+    def method(self, name: str) -> Iterator[Any]:
+        """Yields an RPC's stub, and opens the channel on first use."""
         self.runtime.check_open()
-        if not self._methods:
-            # grpc.aio is not used, because its event loops share one poller with the application's.
-            channel = self._channel = self.endpoint.open(USER_AGENT)
-            for stub in (AdminServiceStub, ProducerServiceStub, WorkerServiceStub):
-                self._methods.update(vars(stub(channel)))
-            self._methods["Check"] = channel.unary_unary(
-                "/grpc.health.v1.Health/Check", Empty.SerializeToString
-            )
-        return self._methods[name]
+        methods = self._methods or self._open()
+        try:
+            yield methods[name]
+        except ValueError:  # gRPC starts no call on a channel that another thread has closed.
+            if methods is self._methods:
+                raise
+            raise QueueBoxError("the channel was closed", Code.UNAVAILABLE) from None
 
     def fetch_headers(self) -> Headers:
         """Runs the token callback, if any. It can block, so the client thread must not call it."""
@@ -85,6 +103,12 @@ class Transport:
     async def headers(self, timeout: float) -> Headers:
         if not callable(self._token):
             return self._headers
+        if not self.runtime.on_client_thread():
+            began = monotonic()
+            headers = self.fetch_headers()
+            if 0 < timeout <= monotonic() - began:  # gRPC would report an unknown outcome.
+                raise _token_failed("it returned after the call's timeout")
+            return headers
         fetched: asyncio.Future[Headers | QueueBoxError] = asyncio.Future()
 
         def fetch() -> None:
@@ -106,28 +130,44 @@ class Transport:
         """Sends a request once."""
         deadline = monotonic() + timeout
         headers = await self.headers(timeout)
-        call = self.method(name).future(
-            request, timeout=deadline - monotonic(), metadata=headers, wait_for_ready=wait_for_ready
-        )
+        options = {
+            "timeout": deadline - monotonic(),
+            "metadata": headers,
+            "wait_for_ready": wait_for_ready,
+        }
+        try:
+            with self.method(name) as stub:
+                if self.runtime.on_client_thread():
+                    response = await self._response(stub.future(request, **options))
+                else:
+                    response = stub(request, **options)
+        except grpc.RpcError as failure:
+            raise self._failed(request, from_rpc(failure)) from None
+        self._last_response = monotonic()
+        self._reopen_at = math.inf
+        return response
+
+    async def _response(self, call: Any) -> Any:
         done: asyncio.Future[None] = asyncio.Future()
         call.add_done_callback(lambda _: self.runtime.post(resolve, done, None))
         try:
             await done
         finally:
             call.cancel()
-        if call.code() is grpc.StatusCode.OK:
-            self._last_response, self._reopen_at = monotonic(), math.inf
-            return call.result()
-        error = from_rpc(call)
+        return call.result()
+
+    def _failed(self, request: Any, error: QueueBoxError) -> QueueBoxError:
+        """Notes what a failure says about the connection, and returns the error to raise."""
         unreachable = error.code is Code.UNAVAILABLE and not error.reason
         if error.reason:
             self._reopen_at = math.inf
         elif unreachable:
-            self._reopen_at = min(self._reopen_at, monotonic() + _REOPEN_AFTER)
-            if monotonic() >= self._reopen_at:
-                # While a name does not resolve, a channel retries it less and less often, up to
-                # every two minutes. No option changes that, but a new channel resolves at once.
-                self._disconnect()
+            # While a name does not resolve, a channel retries it less and less often, up to
+            # every two minutes. No option changes that, but a new channel resolves at once.
+            with self._lock:
+                self._reopen_at = min(self._reopen_at, monotonic() + _REOPEN_AFTER)
+                if monotonic() >= self._reopen_at:
+                    self._disconnect()
         if unreachable and self.endpoint.guessed_tls and _TLS_FAILURE.search(str(error)):
             error.args = (f"{error}; if the server has no TLS, set QUEUEBOX_SERVER_PLAINTEXT=true",)
         self._last_response = -math.inf if error.outcome_unknown else monotonic()
@@ -137,12 +177,12 @@ class Transport:
             and request.ByteSize() > 1 << 20
         ):
             # gRPC rejects a very large request before the server can validate it.
-            raise invalid(
+            return invalid(
                 "payload",
                 f"is too large ({error}); send a reference to the data, or a smaller batch",
                 ErrorReason.PAYLOAD_TOO_LARGE,
             )
-        raise error
+        return error
 
     async def call(self, name: str, request: Any, *, idempotent: bool = True) -> Any:
         """Sends a request, and retries it within the client's timeout while that is safe."""
@@ -167,7 +207,7 @@ class Transport:
                 if (maybe_applied and not idempotent) or monotonic() + delay >= deadline:
                     raise self.unavailable(name, cause, maybe_applied) from None
             failures += 1
-            await asyncio.sleep(delay)
+            await self.runtime.sleep(delay)
 
     async def poll(
         self,
@@ -245,6 +285,14 @@ class Transport:
         if monotonic() - self._last_warning.get(name, -math.inf) >= _WARNING_INTERVAL:
             self._last_warning[name] = monotonic()
             log.warning("%s to %s failed; retrying: %s", name, self.endpoint.address, error)
+
+
+def _stubs(channel: grpc.Channel) -> dict[str, Any]:
+    methods: dict[str, Any] = {}
+    for stub in (AdminServiceStub, ProducerServiceStub, WorkerServiceStub):
+        methods.update(vars(stub(channel)))
+    methods["Check"] = channel.unary_unary("/grpc.health.v1.Health/Check", Empty.SerializeToString)
+    return methods
 
 
 def default_token() -> Token:
