@@ -96,7 +96,8 @@ func (q *queue) next(now time.Time) (Cause, time.Duration) {
 		due = due.Add(q.yield)
 	}
 	// A lookup counts as a poll, so that the interval also adapts to the messages that it finds.
-	at, cause := earliest(q.pollAt, q.lookupAt), CausePoll
+	at := earliest(q.pollAt, q.lookupAt)
+	cause := CausePoll
 	for _, t := range []time.Time{due, q.retryAt, q.limitAt} {
 		if !t.IsZero() && t.Before(at) {
 			at, cause = t, CauseTimer
