@@ -229,7 +229,7 @@ func TestSettle_LeaseLimitsACallWithAnEndedContext(t *testing.T) {
 		cancel()
 		_, err := h.Complete(ctx)
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
-		require.LessOrEqual(t, time.Since(f.began), f.lease)
+		require.LessOrEqual(t, time.Since(f.began), f.lease+leaseCallTimeout, "the last request may begin just before the expiry")
 		require.Empty(t, f.seen("renew"))
 	})
 }

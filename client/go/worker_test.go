@@ -654,7 +654,7 @@ func TestWorker_ReleaseAfterTheStopTimeoutDoesNotDelayRun(t *testing.T) {
 		took, err := w.end()
 		require.ErrorIs(t, err, ErrStopped)
 		require.LessOrEqual(t, took, time.Nanosecond)
-		time.Sleep(f.lease) // the late releases must end before the bubble does
+		time.Sleep(f.lease + leaseCallTimeout) // the late releases must end before the bubble does
 	}, WithLogger(nil))
 }
 
