@@ -17,7 +17,7 @@ import (
 // outage fails the requests of every queue and job, and each of their retries.
 func (c *Client) warnRetrying(ctx context.Context, text, queue string, err error) {
 	if ctx.Err() == nil && c.warnings.Allow(text+status.Code(err).String()) {
-		c.logger.WarnContext(ctx, text, "queue", queue, "error", err)
+		c.logger.WarnContext(ctx, text, "queue", queue, "error", err) //nolint:sloglint // every caller passes a literal
 	}
 }
 
