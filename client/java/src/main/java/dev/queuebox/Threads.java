@@ -43,12 +43,16 @@ final class Threads {
     }
   }
 
+  /** Returns a factory whose threads have the caller's context class loader. */
   static ThreadFactory daemons(String name) {
+    ClassLoader application = Thread.currentThread().getContextClassLoader();
     var count = new AtomicInteger();
     return task -> {
       // A pooled thread must not inherit the thread-local values of whichever caller started it.
       var thread =
           new Thread(null, task, "queuebox-" + name + "-" + count.incrementAndGet(), 0, false);
+      // Newer JDKs give such a thread the system class loader, which cannot see into a Boot jar.
+      thread.setContextClassLoader(application);
       thread.setDaemon(true);
       return thread;
     };

@@ -29,6 +29,7 @@ import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Supplier;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -70,6 +71,32 @@ class WorkerTest {
     first.cancel();
     assertEquals("Optional[CANCELLED] true", first.result(WAIT));
     assertEquals("Optional.empty false", second.result(WAIT));
+  }
+
+  @Test
+  void applicationCodeHasTheApplicationsClassLoader() {
+    ClassLoader original = Thread.currentThread().getContextClassLoader();
+    ClassLoader application = new ClassLoader("application", original) {};
+    Supplier<String> loaderName = () -> Thread.currentThread().getContextClassLoader().getName();
+    var inTokenSource = new CompletableFuture<String>();
+    Supplier<String> tokenSource =
+        () -> {
+          inTokenSource.complete(loaderName.get());
+          return "";
+        };
+    Thread.currentThread().setContextClassLoader(application);
+    try (var client = QueueBox.builder().address(server.address).token(tokenSource).connect()) {
+      var jobs = client.queue(queue.name(), String.class, String.class);
+      var own = client.worker().handle(jobs, job -> loaderName.get());
+      // The first call can come from any thread, such as one of the common pool.
+      Thread.currentThread().setContextClassLoader(original);
+      var sent = jobs.enqueue("a");
+      own.start();
+      assertEquals("application", sent.result(WAIT));
+      assertEquals("application", inTokenSource.join());
+    } finally {
+      Thread.currentThread().setContextClassLoader(original);
+    }
   }
 
   @Test
