@@ -120,6 +120,11 @@ class SpringWorkerTest {
       return new byte[] {bytes[1], bytes[0]};
     }
 
+    @QueueBoxHandler(queue = "${queue}", task = "periodic")
+    int periodic() {
+      return 7;
+    }
+
     @QueueBoxHandler(queue = "${queue}", task = "*")
     void other(String reason) {
       throw new RejectException(reason, "no such task");
@@ -176,6 +181,7 @@ class SpringWorkerTest {
       for (int i = 0; i < 2; i++) {
         assertEquals(1, results.resultByKey(template.enqueue(queue, "scoped", i), WAIT));
       }
+      assertEquals(7, results.resultByKey(template.enqueue(queue, "periodic", new byte[0]), WAIT));
       String swapped = template.enqueue(queue, "bytes", new byte[] {1, 2});
       assertArrayEquals(
           new byte[] {2, 1},
@@ -215,7 +221,7 @@ class SpringWorkerTest {
   @Test
   void refusesToStartWithAnInvalidHandler() {
     Map.of(
-            TwoPayloads.class, "must take the payload, a Job, or both",
+            TwoPayloads.class, "must take at most one payload and one Job",
             WrongJob.class, "must take a Job of its payload's type",
             Hidden.class, "must not be private",
             Detached.class, "must finish its work before it returns",

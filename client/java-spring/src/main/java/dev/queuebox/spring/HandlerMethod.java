@@ -129,6 +129,9 @@ final class HandlerMethod implements Handler<Object, Object> {
   }
 
   private Type payloadType(Class<?> type, Method method) {
+    if (method.getParameterCount() == 0) {
+      return byte[].class; // Any payload will do, including a schedule's empty one.
+    }
     var payloads = new ArrayList<Type>();
     var jobs = new ArrayList<Type>();
     for (var parameter : method.getParameters()) {
@@ -139,9 +142,7 @@ final class HandlerMethod implements Handler<Object, Object> {
         payloads.add(resolved);
       }
     }
-    require(
-        method.getParameterCount() > 0 && payloads.size() <= 1 && jobs.size() <= 1,
-        "must take the payload, a Job, or both");
+    require(payloads.size() <= 1 && jobs.size() <= 1, "must take at most one payload and one Job");
     Type payload = (payloads.isEmpty() ? jobs : payloads).get(0);
     for (Type job : jobs) {
       require(

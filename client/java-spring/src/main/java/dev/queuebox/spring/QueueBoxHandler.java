@@ -9,9 +9,9 @@ import java.lang.annotation.Target;
 /**
  * Marks a bean's method as the {@link dev.queuebox.Handler handler} of a queue or task.
  *
- * <p>The method takes the payload, a {@link dev.queuebox.Job}, or both. Its return value, if any,
- * is the message's result. Values are JSON, except that a {@code byte[]} is passed unchanged. The
- * method is called through the bean's proxy, so {@code @Transactional} applies.
+ * <p>The method takes the payload, a {@link dev.queuebox.Job}, both or neither. Its return value,
+ * if any, is the message's result. Values are JSON, except that a {@code byte[]} is passed
+ * unchanged. The method is called through the bean's proxy, so {@code @Transactional} applies.
  */
 @Documented
 @Retention(RetentionPolicy.RUNTIME)
