@@ -93,3 +93,14 @@ func ExampleDecode() {
 	// [b] <nil>
 	// [b c] <nil>
 }
+
+// Startup code can store its schedules. They enqueue nothing.
+func ExampleRecorder_schedule() {
+	recorder := queueboxtest.NewRecorder()
+	defer recorder.Close()
+	reports := queuebox.NewQueue[string](recorder.Client, "reports")
+
+	stored, err := reports.PutSchedule(context.Background(), queuebox.Schedule{Name: "nightly", Cron: "@daily"}, "sales")
+	fmt.Println(stored.Name, err, len(recorder.Messages()))
+	// Output: nightly <nil> 0
+}

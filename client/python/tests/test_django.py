@@ -423,6 +423,12 @@ def test_complete_commits_with_the_transaction(task, queue, url, table):
     assert immediate.enqueue(table).status == "SUCCESSFUL"
 
 
+def test_testing_backend_accepts_a_schedule(task):
+    backend = QueueBoxBackend("isolated", {"OPTIONS": {"testing": True}})
+    assert backend.client.queue("q").declare().applied
+    assert backend.client.queue("q").put_schedule("tidy", {}, cron="@daily").name == "tidy"
+
+
 def test_threads_share_a_client(task):
     clients = [task_backends["default"].client]
     thread = threading.Thread(target=lambda: clients.append(task_backends["default"].client))

@@ -275,6 +275,14 @@ def test_follow_up_after_the_completion_is_refused():
         jobs[0].follow_up(offline, 2)
 
 
+def test_recording_client_accepts_a_schedule_and_does_not_store_it(client, queue):
+    with record_enqueues(client) as recorded:
+        assert queue.put_schedule("nightly", 1, cron="@daily").cron == "@daily"
+    assert recorded == []
+    queue.declare()
+    assert queue.list_schedules() == []
+
+
 def test_recording_client_reaches_no_server(client, queue):
     sent = queue.enqueue(1)
     declared = client.queue(queue.name, settings=QueueSettings(max_attempts=1))

@@ -418,7 +418,8 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
 
   #schedules(options: CallOptions, rules: Record<string, v.Rule> = {}): Schedules {
     v.checkOptions(options, { ...rules, ...callRules });
-    return new Schedules(this.client.connection, this.queueName, options.signal);
+    const { connection, recorder } = this.client;
+    return new Schedules(connection, this.queueName, options.signal, recorder !== undefined);
   }
 
   /** @internal */
@@ -517,6 +518,7 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> extends Task<
   ): Promise<Declaration> {
     checkSettings(settings);
     v.checkOptions(options, callRules);
+    if (this.client.recorder) return { applied: true, differences: [] };
     const request = { ...settings, deferToWorkers: true };
     return declareQueue(this.client, this.queueName, request, options);
   }

@@ -1,4 +1,4 @@
-import type { MessageInitShape } from "@bufbuild/protobuf";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { timestampDate } from "@bufbuild/protobuf/wkt";
 import type { Connection } from "./connection.js";
 import { QueueBoxError } from "./errors.js";
@@ -72,6 +72,8 @@ export class Schedules {
     readonly connection: Connection,
     readonly queue: string,
     readonly signal: AbortSignal | undefined,
+    /** True in a test without a server, where `put` only returns its schedule. */
+    readonly recording: boolean,
   ) {}
 
   async put(name: string, message: Outgoing, options: ScheduleOptions): Promise<Schedule> {
@@ -90,6 +92,7 @@ export class Schedules {
       missed: missed && pb.ScheduleMissed[missed],
       overlap: overlap && pb.ScheduleOverlap[overlap],
     };
+    if (this.recording) return toSchedule(create(pb.ScheduleSchema, schedule));
     const { signal } = this;
     const response = await this.connection.call(method.putSchedule, () => ({ schedule }), {
       signal,

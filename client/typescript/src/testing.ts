@@ -27,8 +27,9 @@ export interface RecordedMessage {
 
 /**
  * Disconnects a client for good, and returns the list in which its enqueues are then recorded,
- * including those in a database. They are validated, but not deduplicated. Other requests fail.
- * A rollback does not remove its messages.
+ * including those in a database. They are validated, but not deduplicated. A rollback does not
+ * remove its messages. The client accepts declarations and schedules, but does not check or run a
+ * schedule. Other requests fail.
  */
 export function recordEnqueues(client: Client): RecordedMessage[] {
   v.check("client", client, v.having("a Client", "queue", "thread"));

@@ -394,7 +394,16 @@ test("an application's own client can record its enqueues", async () => {
     [1, 2],
   );
   await assert.rejects(orders.claim(), { code: "CANCELLED" });
-  await assert.rejects(orders.declare(), { code: "CANCELLED" });
+  await assert.rejects(orders.stats(), { code: "CANCELLED" });
+});
+
+test("a test client accepts a declaration and a schedule, and enqueues nothing", async () => {
+  const fake = new TestClient();
+  const reports = fake.queue("reports");
+  assert.equal((await reports.declare()).applied, true);
+  const stored = await reports.putSchedule("nightly", "sales", { cron: "@daily", overlap: "SKIP" });
+  assert.deepEqual([stored.name, stored.cron, stored.overlap], ["nightly", "@daily", "SKIP"]);
+  assert.deepEqual(fake.enqueued, []);
 });
 
 test("an option overrides the environment, and an error names the variable", () => {

@@ -24,6 +24,7 @@ from ._enums import Action
 from ._errors import claim_lost, sanitize, unusable
 from ._handler import NOT_COMMITTED, Handler, Middleware
 from ._job import Job, encode_checkpoint
+from ._offline import accepting_setup
 from ._statements import SqlOptions, Work, set_reference
 from ._transactions import is_django, is_instance
 from ._transport import Observer
@@ -77,7 +78,8 @@ def record_enqueues(client: BaseClient) -> Iterator[list[Recorded]]:
     """Records the client's enqueues, including those in transactions, instead of sending them.
 
     The rollback of a SQLAlchemy or Django transaction removes its messages from the list. The
-    client reaches no server: it declares nothing, its workers claim nothing, and other calls fail.
+    client reaches no server: it accepts declarations and schedules without checking or applying
+    them, its workers claim nothing, and other calls fail.
     """
     recorded: list[Recorded] = []
 
@@ -125,7 +127,7 @@ def record_enqueues(client: BaseClient) -> Iterator[list[Recorded]]:
         patch.multiple(core, enqueue=enqueue, enqueue_batch=batch, enqueuing=enqueuing),
         patch.multiple(core, declare=declare, claim=claim),
         patch.object(core.declarer, "add"),
-        patch.object(core.transport, "send", send),
+        patch.multiple(core.transport, send=send, call=accepting_setup(core.transport.call)),
     ):
         yield recorded
 

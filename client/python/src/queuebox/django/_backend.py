@@ -23,6 +23,7 @@ from django.utils.timezone import get_default_timezone, is_naive, make_aware, ma
 
 from .. import Client, EnqueueOptions, JsonCodec, MessageState, Queue, QueueBoxError, QueueSettings
 from .._arguments import new_key
+from .._offline import accepting_setup
 from ._commits import AfterCommits, in_atomic, in_manual_transaction, is_manual
 from ._tasks_api import (
     BaseTaskBackend,
@@ -51,7 +52,7 @@ _clients_lock = threading.Lock()
 # The tasks that tests have enqueued, by ID.
 recorded: dict[str, tuple[TaskResult, AfterCommits]] = {}
 # No server listens on this port.
-_TEST_CLIENT = {"address": "127.0.0.1:1", "timeout": 1}
+_TEST_CLIENT: dict[str, Any] = {"address": "127.0.0.1:1", "timeout": 1}
 
 
 @dataclass
@@ -148,7 +149,8 @@ class QueueBoxBackend(BaseTaskBackend):
         with _clients_lock:
             client = next((c for known, c in _clients if known == options), None)
             if not client:
-                _clients.append((options, client := Client(**options)))
+                client = _test_client() if options is _TEST_CLIENT else Client(**options)
+                _clients.append((options, client))
             return client
 
     def validate_task(self, task: Task) -> None:
@@ -259,6 +261,13 @@ class QueueBoxBackend(BaseTaskBackend):
             errors=[],
             worker_ids=[],
         )
+
+
+def _test_client() -> Client:
+    client = Client(**_TEST_CLIENT)
+    transport = client._core.transport
+    transport.call = accepting_setup(transport.call)  # type: ignore[method-assign]
+    return client
 
 
 def _under_test() -> bool:

@@ -79,6 +79,13 @@ class SpringTestSupportTest {
   }
 
   @Test
+  void acceptsAScheduleAndDoesNotRunIt() {
+    var queue = template.queue("q", String.class, Void.class);
+    assertEquals("@daily", queue.putSchedule("tidy", "", ScheduleOptions.cron("@daily")).cron());
+    assertEquals(List.of(), enqueued(String.class));
+  }
+
+  @Test
   void recordsOnlyWhatIsNotRolledBack() {
     var transaction =
         new TransactionTemplate(new JdbcTransactionManager(context.getBean(DataSource.class)));

@@ -6,6 +6,8 @@ import dev.queuebox.v1.DeclareQueueRequest;
 import dev.queuebox.v1.DeclareQueueResponse;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
+import dev.queuebox.v1.PutScheduleRequest;
+import dev.queuebox.v1.PutScheduleResponse;
 import dev.queuebox.v1.RenewRequest;
 import dev.queuebox.v1.RenewResponse;
 import io.grpc.CallOptions;
@@ -64,6 +66,9 @@ final class EnqueueRecorder implements ClientInterceptor {
           listener.onMessage((A) response.build());
         } else if (request instanceof DeclareQueueRequest) {
           listener.onMessage((A) DeclareQueueResponse.newBuilder().setApplied(true).build());
+        } else if (request instanceof PutScheduleRequest put) {
+          var response = PutScheduleResponse.newBuilder().setSchedule(put.getSchedule());
+          listener.onMessage((A) response.build());
         } else if (request instanceof RenewRequest) {
           listener.onMessage((A) RenewResponse.getDefaultInstance());
         } else {

@@ -37,7 +37,10 @@ public final class QueueBoxTester implements AutoCloseable {
     client = builder.connect();
   }
 
-  /** Returns a client that records enqueues. Other calls fail with {@code UNIMPLEMENTED}. */
+  /**
+   * Returns a client that records enqueues. It accepts declarations and schedules, but does not
+   * check or run a schedule. Other calls fail with {@code UNIMPLEMENTED}.
+   */
   public QueueBox client() {
     return client;
   }
