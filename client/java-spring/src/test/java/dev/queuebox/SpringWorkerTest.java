@@ -53,8 +53,6 @@ import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.security.authentication.TestingAuthenticationToken;
 import org.springframework.security.core.context.SecurityContextHolder;
-import org.springframework.transaction.annotation.EnableTransactionManagement;
-import org.springframework.transaction.annotation.Transactional;
 import org.springframework.web.context.request.RequestAttributes;
 import org.springframework.web.context.request.RequestContextHolder;
 
@@ -233,29 +231,6 @@ class SpringWorkerTest {
                         RuntimeException.class,
                         () -> apps.small(bean).run("--queue=q", "--logging.level.root=off")),
                     text));
-  }
-
-  @EnableTransactionManagement
-  static class Committing {
-    @Transactional
-    @QueueBoxHandler(queue = "q")
-    void handle(Job<String> job) throws InterruptedException {}
-  }
-
-  @EnableTransactionManagement
-  static class RollingBack {
-    @Transactional(rollbackFor = Exception.class)
-    @QueueBoxHandler(queue = "q")
-    void handle(Job<String> job) throws InterruptedException {}
-  }
-
-  @Test
-  void refusesAHandlerWhoseFailureWouldCommitItsCompletion() {
-    String[] arguments = {"--queuebox.worker.enabled=false", "--logging.level.root=off"};
-    assertMentions(
-        assertThrows(RuntimeException.class, () -> apps.small(Committing.class).run(arguments)),
-        "rollbackFor = Exception.class");
-    apps.small(RollingBack.class).run(arguments).close();
   }
 
   @Test

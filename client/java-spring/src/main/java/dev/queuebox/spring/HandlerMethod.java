@@ -30,7 +30,6 @@ import org.springframework.core.ResolvableType;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.annotation.AnnotationUtils;
 import org.springframework.scheduling.annotation.Async;
-import org.springframework.transaction.interceptor.TransactionAttributeSource;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
@@ -115,7 +114,6 @@ final class HandlerMethod implements Handler<Object, Object> {
     timeout = limit.isEmpty() ? null : DurationStyle.detectAndParse(limit);
     payloadType = payloadType(type, method);
     resultType = resultType(type, method);
-    requireRollbackOnFailure(type, method);
 
     // A proxy cannot intercept these methods, so they would run on its own empty fields.
     Object instance = beans.getBean(bean);
@@ -166,25 +164,6 @@ final class HandlerMethod implements Handler<Object, Object> {
             && !AnnotatedElementUtils.hasAnnotation(type, Async.class),
         "must finish its work before it returns, or return a Future");
     return returned == void.class ? Object.class : resolved;
-  }
-
-  /**
-   * By default, Spring commits after a checked exception, such as the interrupt of a shutdown. That
-   * would commit the job's completion without the rest of its work.
-   */
-  private void requireRollbackOnFailure(Class<?> type, Method method) {
-    if (!List.of(method.getParameterTypes()).contains(Job.class)
-        || Arrays.stream(method.getExceptionTypes())
-            .allMatch(RuntimeException.class::isAssignableFrom)) {
-      return;
-    }
-    for (var source : beans.getBeanProvider(TransactionAttributeSource.class)) {
-      var transaction = source.getTransactionAttribute(method, type);
-      require(
-          transaction == null || transaction.rollbackOn(new Exception()),
-          "would commit after a checked exception; add rollbackFor = Exception.class to its"
-              + " @Transactional");
-    }
   }
 
   private static Type typeArgument(Type type) {

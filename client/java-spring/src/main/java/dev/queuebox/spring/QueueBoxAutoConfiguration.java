@@ -30,6 +30,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Primary;
 import org.springframework.core.convert.ConverterNotFoundException;
+import org.springframework.transaction.interceptor.TransactionAspectSupport;
 
 /**
  * Provides a {@link QueueBox} client, unless the application has one, a {@link QueueBoxTemplate}, a
@@ -78,6 +79,12 @@ public class QueueBoxAutoConfiguration {
   @Bean
   static TransactionStages queueBoxTransactionStages() {
     return new TransactionStages();
+  }
+
+  @Bean
+  CompletionRollback queueBoxCompletionRollback(
+      ObjectProvider<TransactionAspectSupport> interceptors) {
+    return new CompletionRollback(interceptors);
   }
 
   @Bean

@@ -77,7 +77,9 @@ public class QueueBoxTemplate {
 
   /**
    * Completes a job and enqueues its follow-ups in the current transaction, which must exist. Call
-   * it before the transaction's other work. The handler's return value is then ignored.
+   * it before the transaction's other work. The handler's return value is then ignored, and a
+   * {@code @Transactional} method that takes a {@link Job} also rolls back after a checked
+   * exception.
    *
    * @throws QueueBoxException with the reason {@code CLAIM_LOST} if the claim is no longer held
    */
@@ -88,6 +90,7 @@ public class QueueBoxTemplate {
         job.hasOrderedFollowUp(),
         connection -> {
           queue.completeIn(connection, job, result);
+          CompletionRollback.markCompleted();
           return null;
         },
         () -> {

@@ -225,7 +225,7 @@ final class SpringTransactions {
     }
   }
 
-  private static void register(TransactionSynchronization synchronization) {
+  static void register(TransactionSynchronization synchronization) {
     if (TransactionSynchronizationManager.isSynchronizationActive()) {
       TransactionSynchronizationManager.registerSynchronization(synchronization);
     }
