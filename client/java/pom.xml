@@ -34,6 +34,8 @@
     <jackson.version>2.15.4</jackson.version>
     <opentelemetry.version>1.31.0</opentelemetry.version>
     <slf4j.version>2.0.16</slf4j.version>
+
+    <google-java-format.version>1.28.0</google-java-format.version>
   </properties>
 
   <dependencyManagement>
@@ -242,6 +244,16 @@
         <slf4j.version>2.0.20</slf4j.version>
       </properties>
     </profile>
+    <!-- No version of the formatter runs on both Java 17 and Java 25. -->
+    <profile>
+      <id>java-25</id>
+      <activation>
+        <jdk>[25,)</jdk>
+      </activation>
+      <properties>
+        <google-java-format.version>1.30.0</google-java-format.version>
+      </properties>
+    </profile>
     <!-- Used by the Makefile. An ordinary build must not fail on a new JDK's warnings. -->
     <profile>
       <id>dev</id>
@@ -296,7 +308,7 @@
                   <include>test/sdk/drivers/java/**/*.java</include>
                 </includes>
                 <googleJavaFormat>
-                  <version>1.28.0</version>
+                  <version>${google-java-format.version}</version>
                   <reorderImports>true</reorderImports>
                 </googleJavaFormat>
               </java>
