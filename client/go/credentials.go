@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/credentials"
@@ -105,22 +106,34 @@ func (s tlsSettings) load() (credentials.TransportCredentials, error) {
 	return credentials.NewTLS(config), nil
 }
 
-// reloadingTLS reads the certificate files before each handshake.
+// reloadingTLS reads the certificate files before each handshake. While they are unusable, as in
+// the middle of a replacement, it keeps their previous contents.
 type reloadingTLS struct {
 	credentials.TransportCredentials
 	settings tlsSettings
+	current  atomic.Pointer[credentials.TransportCredentials]
 }
 
-func (r reloadingTLS) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	current, err := r.settings.load()
-	if err != nil {
-		return nil, nil, err // gRPC retries the connection
+func newReloadingTLS(initial credentials.TransportCredentials, settings tlsSettings) *reloadingTLS {
+	r := &reloadingTLS{TransportCredentials: initial, settings: settings}
+	r.current.Store(&initial)
+	return r
+}
+
+func (r *reloadingTLS) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	loaded, loadErr := r.settings.load()
+	if loadErr == nil {
+		r.current.Store(&loaded)
 	}
-	return current.ClientHandshake(ctx, authority, conn)
+	conn, info, err := (*r.current.Load()).ClientHandshake(ctx, authority, conn)
+	if err != nil && loadErr != nil {
+		err = fmt.Errorf("%w; the previous TLS files were used: %w", err, loadErr)
+	}
+	return conn, info, err
 }
 
-func (r reloadingTLS) Clone() credentials.TransportCredentials {
-	return reloadingTLS{r.TransportCredentials.Clone(), r.settings}
+func (r *reloadingTLS) Clone() credentials.TransportCredentials {
+	return newReloadingTLS((*r.current.Load()).Clone(), r.settings)
 }
 
 // impliedTLS is the transport that was chosen only because the address is not loopback.

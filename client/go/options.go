@@ -117,7 +117,7 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 		if err != nil {
 			return nil, fmt.Errorf("queuebox: dial %q: %w", target, err)
 		}
-		transport = reloadingTLS{initial, s.tls}
+		transport = newReloadingTLS(initial, s.tls)
 	case local || s.insecure:
 		transport = insecure.NewCredentials()
 	default:

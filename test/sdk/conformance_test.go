@@ -114,6 +114,7 @@ var scenarios = []struct {
 	{"LargePayload", heavy, largePayload, keepsDefaultReceiveLimit},
 	{"Token", parallel, bearerToken, sendsNoCredential},
 	{"ClientCertificate", parallel, clientCertificate, sendsNoCredential},
+	{"ReplacedCertificates", parallel, replacedCertificates, readsCAFileOnce},
 	{"UntrustedServer", parallel, untrustedServer, trustsAnyServer},
 	{"PermissionDenied", parallel, permissionDenied, hidesWorkerError},
 	{"Environment", parallel, environment, ignoresTokenFile},

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -247,6 +249,16 @@ func sendsNoCredential(*scenario) defect {
 	return defect{failure: "enqueue failed: &{Code:UNAUTHENTICATED", command: func(c obj) {
 		for _, field := range []string{"token", "cert_file", "key_file"} {
 			delete(c, field)
+		}
+	}}
+}
+
+func readsCAFileOnce(s *scenario) defect {
+	return defect{failure: "a replaced CA file is read", command: func(c obj) {
+		if c["ca_file"] != nil {
+			dir := s.t.TempDir()
+			s.must(nil, os.CopyFS(dir, os.DirFS(filepath.Dir(s.caFile))))
+			c["ca_file"] = filepath.Join(dir, filepath.Base(s.caFile))
 		}
 	}}
 }

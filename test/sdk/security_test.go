@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -19,7 +20,12 @@ import (
 // can produce and work on the scenario's queue only.
 func (s *scenario) useSecureServer() (token string, client *testcert.Cert) {
 	ca := testcert.NewCA(s.t)
-	server := ca.Issue(s.t, "127.0.0.1")
+	s.caFile = ca.CertFile
+	return s.serveTLS(ca, ca.Issue(s.t, "127.0.0.1")), ca.Issue(s.t, "sdk.test")
+}
+
+// serveTLS starts a server that presents the given certificate and trusts the CA's file.
+func (s *scenario) serveTLS(ca, server *testcert.Cert) (token string) {
 	authFile := filepath.Join(s.t.TempDir(), "auth.yaml")
 	require.NoError(s.t, os.WriteFile(authFile, fmt.Appendf(nil, `principals:
   harness: {grants: ['admin:*', 'producer:*'], certificates: [harness.test]}
@@ -31,8 +37,7 @@ func (s *scenario) useSecureServer() (token string, client *testcert.Cert) {
 	config.Certificates = []tls.Certificate{ca.Issue(s.t, "harness.test").Certificate}
 	s.useOwnServer([]string{"--auth-file", authFile, "--tls-cert", server.CertFile, "--tls-key", server.KeyFile, "--tls-client-ca", ca.CertFile},
 		grpc.WithTransportCredentials(credentials.NewTLS(config)))
-	s.caFile = ca.CertFile
-	return token, ca.Issue(s.t, "sdk.test")
+	return token
 }
 
 // requireAccess enqueues, claims, renews and completes. An SDK may use several connections for these.
@@ -61,6 +66,69 @@ func bearerToken(s *scenario) {
 func clientCertificate(s *scenario) {
 	_, cert := s.useSecureServer()
 	s.requireAccess(obj{"cert_file": cert.CertFile, "key_file": cert.KeyFile})
+}
+
+// replacedCertificates follows the rotation in docs/guides/secure.md under running clients.
+func replacedCertificates(s *scenario) {
+	ca, clientCA, nextCA := testcert.NewCA(s.t), testcert.NewCA(s.t), testcert.NewCA(s.t)
+	server, client := ca.Issue(s.t, "127.0.0.1"), clientCA.Issue(s.t, "sdk.test")
+	write := func(path string, contents ...[]byte) {
+		require.NoError(s.t, os.WriteFile(path, slices.Concat(contents...), 0o600))
+	}
+	write(ca.CertFile, ca.CertPEM, clientCA.CertPEM)
+	s.serveTLS(ca, server)
+	s.caFile = filepath.Join(s.t.TempDir(), "ca.crt")
+	write(s.caFile, ca.CertPEM)
+	files := obj{"ca_file": s.caFile, "cert_file": client.CertFile, "key_file": client.KeyFile}
+	producer := s.connect(files)
+	s.connect(files).work(1, withLease(leases(2)))
+	recovers := func(rule string) {
+		// The calls that meet the broken connection may fail.
+		deadline := time.Now().Add(leases(6))
+		var failure *sdkError
+		s.until("an enqueue: "+rule, func() bool {
+			late := time.Now().After(deadline)
+			failure = producer.call("enqueue", withData([]obj{})).Error
+			return failure == nil || late
+		})
+		s.Nil(failure, rule)
+		s.completesLater(s.enqueue())
+	}
+	recovers("the first files are used")
+
+	write(client.KeyFile)
+	s.network.Cut()
+	recovers("the previous contents apply while a file is unusable")
+
+	write(client.KeyFile, client.KeyPEM)
+	write(s.caFile, ca.CertPEM, nextCA.CertPEM)
+	server.Rotate(s.t, nextCA.Issue(s.t, "127.0.0.1"))
+	s.until("the server's new certificate", func() bool { return s.handshake(nextCA, nil) == nil })
+	s.network.Cut()
+	recovers("a replaced CA file is read")
+
+	renewed := nextCA.Issue(s.t, "sdk.test")
+	write(ca.CertFile, ca.CertPEM, nextCA.CertPEM)
+	client.Rotate(s.t, renewed)
+	s.until("the server's new client CAs", func() bool { return s.handshake(nextCA, renewed) == nil })
+	// As when a certificate expires, the server itself ends the old one's connections.
+	recovers("a replaced client certificate is read")
+}
+
+// handshake connects to the server, with a client certificate unless client is nil.
+func (s *scenario) handshake(ca, client *testcert.Cert) error {
+	dialer := tls.Dialer{Config: ca.ClientConfig()}
+	dialer.Config.NextProtos = []string{"h2"}
+	if client != nil {
+		dialer.Config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return &client.Certificate, request.SupportsCertificate(&client.Certificate)
+		}
+	}
+	conn, err := dialer.DialContext(s.t.Context(), "tcp", s.network.Addr())
+	if err != nil {
+		return err
+	}
+	return conn.Close()
 }
 
 func untrustedServer(s *scenario) {

@@ -23,7 +23,10 @@ export interface ClientOptions {
   insecure?: boolean;
   /** A PEM file of the only CAs to trust. It implies `tls`. The default is `QUEUEBOX_CA_CERT`. */
   caFile?: string;
-  /** A PEM client certificate, read once. It implies `tls`. The default is `QUEUEBOX_CLIENT_CERT`. */
+  /**
+   * A PEM client certificate. It implies `tls`. The default is `QUEUEBOX_CLIENT_CERT`. All three
+   * files are read again after a failed connection.
+   */
   certFile?: string;
   /** The PEM private key of `certFile`. The default is `QUEUEBOX_CLIENT_KEY`. */
   keyFile?: string;
@@ -59,6 +62,8 @@ export interface Context {
 export interface Config {
   servers: { address: string; url: string; implicitTls: boolean }[];
   tls: { ca?: string; cert?: string; key?: string };
+  /** Where `tls` comes from. `source` is the option or variable that names the file. */
+  tlsFiles: { kind: keyof Config["tls"]; source: string; path: string }[];
   timeoutMs: number;
   /** Absent if a callback supplies the token. Empty if there is no token. */
   token?: string;
@@ -108,14 +113,10 @@ export function resolveConfig(options: ClientOptions, env = process.env): Config
       `is required with ${source(given)}`,
     );
   }
-  const tls: Config["tls"] = {};
-  for (const kind of ["ca", "cert", "key"] as const) {
-    if (!get(`${kind}File`)) continue;
-    load(source(`${kind}File`), get(`${kind}File`), (text) => {
-      if (!text.includes("-----BEGIN ")) throw new Error("the file is not in PEM format");
-      createSecureContext(Object.assign(tls, { [kind]: text }));
-    });
-  }
+  const tlsFiles = (["ca", "cert", "key"] as const)
+    .map((kind) => ({ kind, source: source(`${kind}File`), path: get(`${kind}File`) }))
+    .filter(({ path }) => path);
+  const tls = readTls(tlsFiles);
   const secure = secureOptions.find((name) => (name === "tls" ? flag(name) : get(name)));
   const insecure = flag("insecure");
   if (secure && insecure)
@@ -130,13 +131,24 @@ export function resolveConfig(options: ClientOptions, env = process.env): Config
     };
   });
 
-  const config = { servers, tls, timeoutMs: options.timeoutMs ?? 10_000 };
+  const config = { servers, tls, tlsFiles, timeoutMs: options.timeoutMs ?? 10_000 };
   const tokenFile = options.token === undefined && env.QUEUEBOX_TOKEN_FILE;
   if (tokenFile) return { ...config, tokenFile, token: readToken(tokenFile) };
   const token = options.token ?? env.QUEUEBOX_TOKEN ?? "";
   if (typeof token === "function") return config;
   v.check(source("token"), token, tokenRule);
   return { ...config, token };
+}
+
+export function readTls(files: Config["tlsFiles"]): Config["tls"] {
+  const tls: Config["tls"] = {};
+  for (const { kind, source, path } of files) {
+    load(source, path, (text) => {
+      if (!/-----BEGIN .*-----END /s.test(text)) throw new Error("the file is not in PEM format");
+      createSecureContext(Object.assign(tls, { [kind]: text }));
+    });
+  }
+  return tls;
 }
 
 export function readToken(path: string): string {

@@ -6,7 +6,7 @@ import type {
 } from "@bufbuild/protobuf";
 import type { Transport } from "@connectrpc/connect";
 import { backoff, sleep, within } from "./async.js";
-import { readToken, tokenRule, type Config } from "./config.js";
+import { readTls, readToken, tokenRule, type Config } from "./config.js";
 import { clientClosed, errorText, QueueBoxError, statusOf, type Status } from "./errors.js";
 import { Session } from "./session.js";
 import { fromRpc, isTemporary } from "./status.js";
@@ -112,7 +112,7 @@ export class Connection {
     const headers = { "user-agent": userAgent, ...(token && { authorization: `Bearer ${token}` }) };
     if (this.#closed) throw new QueueBoxError(clientClosed);
 
-    const session = (this.#current ??= new Session(this.config, this.#turn++));
+    const session = (this.#current ??= this.#newSession());
     this.#sessions.add(session);
     session.calls++;
     let sent = false;
@@ -162,6 +162,15 @@ export class Connection {
     this.#closed = true;
     for (const session of this.#sessions) session.close();
     this.#sessions.clear();
+  }
+
+  #newSession(): Session {
+    try {
+      this.config.tls = readTls(this.config.tlsFiles);
+    } catch {
+      // The previous contents apply while a file is being replaced.
+    }
+    return new Session(this.config, this.#turn++);
   }
 
   #closeUnused(): void {

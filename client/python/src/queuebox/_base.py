@@ -78,7 +78,8 @@ class BaseClient:
             tls: Whether to use TLS. By default, only a loopback address without `ca_file` and
                 `cert_file` uses plaintext. False is insecure on an untrusted network.
             ca_file: A PEM file of CAs to trust instead of the system's.
-            cert_file: A PEM client certificate.
+            cert_file: A PEM client certificate. All three files are read again after a failed
+                connection.
             key_file: The PEM key of that certificate.
             timeout: The total time for an enqueue or cancel, including retries.
             worker_id: The name that operators see. The default is unique to this client.

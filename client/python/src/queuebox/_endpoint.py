@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import grpc
 
 from ._arguments import text
-from ._errors import invalid
+from ._errors import QueueBoxError, invalid
 
 File = str | os.PathLike[str] | None
 
@@ -48,7 +48,24 @@ class Endpoint:
         if self.tls and not ca_file:
             # Prefer the system's CAs to the list that is bundled with grpcio.
             ca_file = ssl.get_default_verify_paths().cafile
-        self._pem = _read(ca[0], ca_file), _read(*key), _read(*cert)
+        self.has_certificate = bool(cert_file)
+        self._files = (ca[0], ca_file), key, cert
+        self._pem = [_read(*file) for file in self._files]
+
+    def reload(self) -> bool:
+        """Reads the TLS files for the next channel, and reports whether they have changed.
+
+        The previous contents stay while a file is unusable, as in the middle of its replacement.
+        """
+        try:
+            pem = [_read(*file) for file in self._files]
+            if pem == self._pem:
+                return False
+            _check_files(*(path for _, path in self._files))
+        except (QueueBoxError, OSError):
+            return False
+        self._pem = pem
+        return True
 
     def open(self, user_agent: str) -> grpc.Channel:
         # See "Configure the channel" in docs/internals/write-a-client.md.
@@ -108,3 +125,12 @@ def _read(field: str, path: File) -> bytes | None:
     if b"-----BEGIN " not in content:
         raise invalid(field, f"must be a PEM file, but {path} is not")
     return content
+
+
+def _check_files(ca_file: File, key_file: File, cert_file: File) -> None:
+    """Raises OSError for a truncated file or a mismatched key, which gRPC would accept."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if ca_file:
+        context.load_verify_locations(ca_file)
+    if cert_file:
+        context.load_cert_chain(cert_file, key_file, password="")  # None could prompt for one.

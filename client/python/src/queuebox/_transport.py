@@ -159,6 +159,10 @@ class Transport:
     def _failed(self, request: Any, error: QueueBoxError) -> QueueBoxError:
         """Notes what a failure says about the connection, and returns the error to raise."""
         unreachable = error.code is Code.UNAVAILABLE and not error.reason
+        if error.code is Code.UNAUTHENTICATED:
+            with self._lock:
+                if self.endpoint.reload():  # The connection's certificate may have expired.
+                    self._disconnect()
         if error.reason:
             self._reopen_at = math.inf
         elif unreachable:
@@ -166,7 +170,8 @@ class Transport:
             # every two minutes. No option changes that, but a new channel resolves at once.
             with self._lock:
                 self._reopen_at = min(self._reopen_at, monotonic() + _REOPEN_AFTER)
-                if monotonic() >= self._reopen_at:
+                new_tls_files = self.endpoint.reload()
+                if new_tls_files or monotonic() >= self._reopen_at:
                     self._disconnect()
         if unreachable and self.endpoint.guessed_tls and _TLS_FAILURE.search(str(error)):
             error.args = (f"{error}; if the server has no TLS, set QUEUEBOX_SERVER_PLAINTEXT=true",)
@@ -188,16 +193,17 @@ class Transport:
         """Sends a request, and retries it within the client's timeout while that is safe."""
         deadline, failures, maybe_applied = monotonic() + self.timeout, 0, False
         cause: QueueBoxError | None = None
+        # A channel with outdated TLS files never becomes ready. A failed try replaces it.
+        wait = not (idempotent and self.endpoint.tls)
         while True:
             try:
                 await self._connect(deadline)
-                return await self.send(name, request, deadline - monotonic(), wait_for_ready=True)
+                return await self.send(name, request, deadline - monotonic(), wait_for_ready=wait)
             except QueueBoxError as error:
                 maybe_applied |= error.outcome_unknown
                 error.outcome_unknown = maybe_applied
-                rotated = (
-                    error.code is Code.UNAUTHENTICATED and callable(self._token) and not failures
-                )
+                renewable = callable(self._token) or self.endpoint.has_certificate
+                rotated = error.code is Code.UNAUTHENTICATED and renewable and not failures
                 if error.reason is ErrorReason.INTERNAL or not (is_temporary(error) or rotated):
                     raise
                 # The timeout of an unsent retry must not hide why the earlier tries failed.

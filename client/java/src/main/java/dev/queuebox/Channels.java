@@ -8,17 +8,17 @@ import com.google.common.net.HostAndPort;
 import com.google.common.net.InetAddresses;
 import io.grpc.CallCredentials;
 import io.grpc.ChannelCredentials;
+import io.grpc.ClientInterceptor;
 import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.TlsChannelCredentials;
-import java.io.ByteArrayInputStream;
 import java.io.IOException;
-import java.io.InputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.Executor;
 import java.util.function.Supplier;
@@ -47,7 +47,7 @@ final class Channels {
   }
 
   static ManagedChannel open(
-      HostAndPort address, ChannelCredentials security, QueueBox.Builder options) {
+      HostAndPort address, ChannelCredentials security, List<ClientInterceptor> interceptors) {
     try {
       return Grpc.newChannelBuilder(Resolver.target(address), security)
           .userAgent("queuebox-java/0.1.0")
@@ -55,7 +55,7 @@ final class Channels {
           .keepAliveTime(10, SECONDS)
           .keepAliveTimeout(5, SECONDS)
           .disableServiceConfigLookUp()
-          .intercept(options.interceptors)
+          .intercept(interceptors)
           .build();
     } catch (RuntimeException e) {
       throw Errors.invalid(
@@ -68,20 +68,14 @@ final class Channels {
   }
 
   /** Returns the transport that an option or variable selects, or null if none does. */
-  static ChannelCredentials configuredSecurity(QueueBox.Builder options) {
+  static ChannelCredentials configuredSecurity(QueueBox.Builder options, TlsFiles files) {
     if (options.insecure) {
       if (options.tls) {
         throw Errors.invalid("insecure", "cannot be combined with TLS options");
       }
       return InsecureChannelCredentials.create();
     }
-    var ca = pem(options, options.caFile, "ca_file", "QUEUEBOX_CA_CERT");
-    var cert = pem(options, options.certFile, "cert_file", "QUEUEBOX_CLIENT_CERT");
-    var key = pem(options, options.keyFile, "key_file", "QUEUEBOX_CLIENT_KEY");
-    if ((cert == null) != (key == null)) {
-      throw Errors.invalid("QUEUEBOX_CLIENT_CERT", "and QUEUEBOX_CLIENT_KEY must be set together");
-    }
-    boolean tls = options.tls || flag(options, "QUEUEBOX_SERVER_TLS") || ca != null || cert != null;
+    boolean tls = options.tls || flag(options, "QUEUEBOX_SERVER_TLS") || !files.isEmpty();
     if (!options.tls && flag(options, PLAINTEXT)) {
       if (tls) {
         throw Errors.invalid(
@@ -90,18 +84,7 @@ final class Channels {
       }
       return InsecureChannelCredentials.create();
     }
-    var builder = TlsChannelCredentials.newBuilder();
-    try {
-      if (ca != null) {
-        builder.trustManager(ca);
-      }
-      if (cert != null) {
-        builder.keyManager(cert, key);
-      }
-    } catch (IOException e) {
-      throw new AssertionError(e); // The streams are in memory.
-    }
-    return tls ? builder.build() : null;
+    return tls ? files.credentials() : null;
   }
 
   static ChannelCredentials defaultSecurity(String host) {
@@ -120,21 +103,7 @@ final class Channels {
     return value.matches("(?i)true|1|yes");
   }
 
-  private static InputStream pem(
-      QueueBox.Builder options, Path file, String field, String variable) {
-    String path = file == null ? options.variable(variable, null) : file.toString();
-    if (path == null) {
-      return null;
-    }
-    String source = file == null ? variable : field;
-    String text = read(source, path);
-    if (!text.contains("-----BEGIN ")) {
-      throw Errors.invalid(source, "must name a PEM file, but is " + path);
-    }
-    return new ByteArrayInputStream(text.getBytes(ISO_8859_1));
-  }
-
-  private static String read(String source, String path) {
+  static String read(String source, String path) {
     try {
       return Files.readString(Path.of(path), ISO_8859_1);
     } catch (IOException e) {

@@ -181,7 +181,10 @@ public final class QueueBox implements AutoCloseable {
       return tls();
     }
 
-    /** Uses TLS with a PEM certificate and an unencrypted PKCS #8 key. Both are read once. */
+    /**
+     * Uses TLS with a PEM certificate and an unencrypted PKCS #8 key. Both are read again after a
+     * failed connection, as is the CA file.
+     */
     public Builder clientCertificate(Path certificate, Path key) {
       certFile = Arguments.required("cert_file", certificate);
       keyFile = Arguments.required("key_file", key);

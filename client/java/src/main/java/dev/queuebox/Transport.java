@@ -10,6 +10,7 @@ import com.google.protobuf.MessageLite;
 import io.grpc.Attributes;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
+import io.grpc.ClientInterceptor;
 import io.grpc.ClientStreamTracer;
 import io.grpc.Context;
 import io.grpc.ManagedChannel;
@@ -19,6 +20,7 @@ import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import io.grpc.TlsChannelCredentials;
 import io.grpc.stub.ClientCalls;
+import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -39,11 +41,18 @@ final class Transport {
   final long deadlineMs;
   private final HostAndPort address;
   private final boolean tlsByDefault;
-  private final ManagedChannel channel;
+  private final List<ClientInterceptor> interceptors;
   private final CallOptions defaults;
   private final RateLimiter reconnects = RateLimiter.create(4);
   private final RateLimiter warnings = RateLimiter.create(0.1);
+  private final RateLimiter tlsWarnings = RateLimiter.create(0.1);
   private final AtomicBoolean warned = new AtomicBoolean();
+
+  private volatile ManagedChannel channel;
+  private volatile boolean closed;
+
+  /** What the channel was built from. Guarded by this. */
+  private TlsFiles tlsFiles;
 
   /** False while a fixed credential has never been accepted. Retrying it would only hide a typo. */
   private volatile boolean retryCredential;
@@ -58,10 +67,12 @@ final class Transport {
     retryCredential = tokens != null;
     defaults =
         CallOptions.DEFAULT.withCallCredentials(Channels.credentials(options, tokens, callbacks));
-    var configured = Channels.configuredSecurity(options);
+    tlsFiles = TlsFiles.read(options);
+    var configured = Channels.configuredSecurity(options, tlsFiles);
     var security = configured == null ? Channels.defaultSecurity(address.getHost()) : configured;
     tlsByDefault = configured == null && security instanceof TlsChannelCredentials;
-    channel = Channels.open(address, security, options);
+    interceptors = options.interceptors;
+    channel = Channels.open(address, security, interceptors);
   }
 
   /** Sends one request and waits for the response. */
@@ -117,11 +128,13 @@ final class Transport {
     QueueBoxException cause = null;
     try {
       for (int failures = 0; ; failures++) {
+        ManagedChannel used = channel;
         try {
           return call(method, request, end - Threads.now());
         } catch (QueueBoxException e) {
           unknown |= e.outcomeUnknown;
-          if (!e.temporary() || e.reason().equals("INTERNAL") || cancelledByCaller()) {
+          boolean renewed = e.code() == Status.Code.UNAUTHENTICATED && !channel.equals(used);
+          if (!(e.temporary() || renewed) || e.reason().equals("INTERNAL") || cancelledByCaller()) {
             throw e;
           }
           // The timeout of an unsent retry must not hide why the earlier tries failed.
@@ -221,10 +234,32 @@ final class Transport {
   }
 
   boolean closed() {
-    return channel.isShutdown();
+    return closed;
   }
 
-  void close() {
+  /**
+   * Replaces the channel if the TLS files have changed. gRPC's reloading key and trust managers
+   * accept fewer PEM files than a channel does.
+   */
+  private synchronized void reloadTlsFiles() {
+    try {
+      TlsFiles current = tlsFiles.readAgain();
+      if (closed || current.equals(tlsFiles)) {
+        return;
+      }
+      ManagedChannel previous = channel;
+      channel = Channels.open(address, current.credentials(), interceptors);
+      tlsFiles = current;
+      previous.shutdown(); // Its calls in progress continue.
+    } catch (QueueBoxException e) {
+      if (tlsWarnings.tryAcquire()) {
+        log.warn("keeping the previous TLS files: {}", e.getMessage());
+      }
+    }
+  }
+
+  synchronized void close() {
+    closed = true;
     channel.shutdownNow();
     Threads.exitWhenIdle(callbacks);
   }
@@ -257,8 +292,12 @@ final class Transport {
         error.outcomeUnknown = sent;
         return error;
       }
-      // gRPC's reconnect delay grows to two minutes, which outlasts most leases.
+      if (Status.fromThrowable(failure).getCode() == Status.Code.UNAUTHENTICATED) {
+        reloadTlsFiles(); // The connection's certificate may have expired.
+      }
       if (!sent && reconnects.tryAcquire()) {
+        reloadTlsFiles();
+        // gRPC's reconnect delay grows to two minutes, which outlasts most leases.
         channel.resetConnectBackoff();
       }
       return Errors.fromCall(failure, (MessageLite) request, sent, tlsByDefault);

@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.grpc.ChannelCredentials;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.Status;
 import io.grpc.TlsChannelCredentials;
@@ -52,9 +53,7 @@ class ArgumentsTest {
     }
     for (String host : List.of("10.0.0.1", "127.0.0.1.example.com")) {
       assertTrue(Channels.defaultSecurity(host) instanceof TlsChannelCredentials);
-      assertTrue(
-          Channels.configuredSecurity(QueueBox.builder().insecure())
-              instanceof InsecureChannelCredentials);
+      assertTrue(security(QueueBox.builder().insecure()) instanceof InsecureChannelCredentials);
     }
   }
 
@@ -80,7 +79,11 @@ class ArgumentsTest {
   void optionOverridesTheEnvironment() {
     var builder = QueueBox.builder();
     builder.environment = Map.of("QUEUEBOX_SERVER_PLAINTEXT", "true");
-    assertTrue(Channels.configuredSecurity(builder) instanceof InsecureChannelCredentials);
-    assertTrue(Channels.configuredSecurity(builder.tls()) instanceof TlsChannelCredentials);
+    assertTrue(security(builder) instanceof InsecureChannelCredentials);
+    assertTrue(security(builder.tls()) instanceof TlsChannelCredentials);
+  }
+
+  private static ChannelCredentials security(QueueBox.Builder options) {
+    return Channels.configuredSecurity(options, TlsFiles.read(options));
   }
 }
