@@ -1,8 +1,8 @@
 """Runs the client's operations, which are coroutines, on the client thread or the caller's.
 
 The client thread has a private event loop. It runs claims, renewals, settlements, long waits and
-every call of the asyncio API. Handlers, codecs and token callbacks never run on it, so they cannot
-delay a renewal. State that only this thread uses needs no locks.
+every call of the asyncio API. Handlers, codecs, token callbacks and log handlers never run on it,
+so they cannot delay a renewal. State that only this thread uses needs no locks.
 
 The blocking API makes its short calls on the caller's thread, because each change of thread waits
 for the GIL. There, the same coroutines block where they would otherwise suspend.
@@ -17,9 +17,11 @@ import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import closing, suppress
+from time import monotonic
 from typing import Any, ClassVar, TypeVar, cast
 
 from ._errors import unusable
+from ._logs import FLUSH_TIMEOUT, log_thread
 
 V = TypeVar("V")
 Operation = Callable[[], Coroutine[Any, Any, V]]
@@ -91,7 +93,7 @@ class Runtime:
                 coroutine.send(None)
             except StopIteration as returned:
                 return cast(V, returned.value)
-        raise unusable("the client thread cannot make a blocking call, as from a log handler")
+        raise unusable("the client thread cannot make a blocking call")
 
     def on_client_thread(self) -> bool:
         return self._thread is not None and self._thread.ident == threading.get_ident()
@@ -143,6 +145,9 @@ class Runtime:
     def close(self, *, wait: bool = True, why: str = "the client is closed") -> None:
         if self._forked():
             return
+        flush_deadline = monotonic() + FLUSH_TIMEOUT
+        if wait and self._thread:
+            log_thread.flush(flush_deadline)  # A log handler may still need this client.
         with self._lock:
             self._closed = self._closed or why
         self._closing.set()
@@ -150,6 +155,7 @@ class Runtime:
             self.post(self._stop.set)
             if wait:
                 self._thread.join()
+                log_thread.flush(flush_deadline)
         else:
             self._clean_up()
 
@@ -167,6 +173,7 @@ class Runtime:
         return Runtime._grpc_pid not in (None, os.getpid())
 
     def _run(self) -> None:
+        log_thread.divert_current_thread()
         self.loop.run_until_complete(self._stop.wait())
         while tasks := asyncio.all_tasks(self.loop):
             for task in tasks:

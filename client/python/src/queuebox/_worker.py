@@ -24,6 +24,7 @@ from ._consumer import Consumer, Registration
 from ._errors import QueueBoxError, invalid, unusable
 from ._handler import Handler, Middleware
 from ._job import Job
+from ._logs import FLUSH_TIMEOUT, log_thread
 from ._processes import PROCESS_NAME
 from ._runners import HandlerLoop, current_worker
 from ._runtime import log, start_thread
@@ -229,8 +230,6 @@ class BaseWorker:
             draining = [spawn(consumer.drain()) for consumer in consumers]
             tasks += draining
             await asyncio.wait(claiming + draining, timeout=self._stop_timeout)
-            if self._failure:
-                raise self._failure
         except asyncio.CancelledError:
             self._core.renewer.close()  # The client is closing and cannot release any message.
             raise
@@ -239,6 +238,9 @@ class BaseWorker:
                 task.cancel()
             for consumer in consumers:
                 consumer.close()
+        await log_thread.flush_async(time.monotonic() + FLUSH_TIMEOUT)
+        if self._failure:
+            raise self._failure
 
     @contextmanager
     def _running(self, start: Callable[[], Future[None]]) -> Iterator[Future[None]]:
@@ -295,7 +297,7 @@ class Worker(BaseWorker):
 
         In one of the worker's handlers, it begins the shutdown and returns at once. It has no
         effect in a handler that runs with `processes=True`. If the worker has never started, the
-        next `run` stops at once.
+        next `run` stops at once. Slow log handlers can add up to 2 s.
         """
         self._request_stop()
         if self._done and current_worker.get() is not self:
