@@ -30,7 +30,10 @@ export interface ClientOptions {
   certFile?: string;
   /** The PEM private key of `certFile`. The default is `QUEUEBOX_CLIENT_KEY`. */
   keyFile?: string;
-  /** The time limit of an enqueue or cancel, including retries. The default is 10 seconds. */
+  /**
+   * The time limit of an enqueue or cancel, including retries. The default is 10 seconds. Up to 2
+   * minutes in which the event loop is blocked do not count.
+   */
   timeoutMs?: number;
   /**
    * Gives a message without an idempotency key a random one, so that its enqueue can be retried

@@ -6,6 +6,7 @@ import type {
 } from "@bufbuild/protobuf";
 import type { Transport } from "@connectrpc/connect";
 import { backoff, sleep, within } from "./async.js";
+import { RetryBudget } from "./budget.js";
 import { readTls, readToken, tokenRule, type Config } from "./config.js";
 import { clientClosed, errorText, QueueBoxError, statusOf, type Status } from "./errors.js";
 import { Session } from "./session.js";
@@ -44,10 +45,22 @@ export class Connection {
   async call<I extends DescMessage, O extends DescMessage>(
     method: DescMethodUnary<I, O>,
     request: () => MessageInitShape<I>,
-    { idempotent = true, timeoutMs = this.config.timeoutMs, signal, onRetry }: RetryOptions,
+    options: RetryOptions,
   ): Promise<MessageShape<O>> {
-    const deadline = performance.now() + timeoutMs;
-    const remaining = () => deadline - performance.now();
+    const budget = new RetryBudget(options.timeoutMs ?? this.config.timeoutMs);
+    try {
+      return await this.#retry(method, request, budget, options);
+    } finally {
+      budget.close();
+    }
+  }
+
+  async #retry<I extends DescMessage, O extends DescMessage>(
+    method: DescMethodUnary<I, O>,
+    request: () => MessageInitShape<I>,
+    budget: RetryBudget,
+    { idempotent = true, timeoutMs, signal, onRetry }: RetryOptions,
+  ): Promise<MessageShape<O>> {
     let outcomeUnknown = false;
     let credentialDeadline: number | undefined;
     let cause: Status | undefined;
@@ -55,7 +68,7 @@ export class Connection {
       signal?.throwIfAborted();
       let status: Status;
       try {
-        const limit = Math.min(remaining(), maxPollMs + this.config.timeoutMs);
+        const limit = Math.min(budget.remainingMs(), maxPollMs + this.config.timeoutMs);
         return await this.callOnce(method, request(), limit, signal);
       } catch (error) {
         signal?.throwIfAborted();
@@ -70,10 +83,10 @@ export class Connection {
       }
       // The timeout of an unsent retry must not hide why the earlier tries failed. A timer can fire
       // up to a millisecond early.
-      const timedOut = status.code === "UNAVAILABLE" && remaining() <= 1;
+      const timedOut = status.code === "UNAVAILABLE" && budget.remainingMs() <= 1;
       if (!cause || outcomeUnknown || !timedOut) cause = status;
       const delay = Math.max(backoff(failures), status.retryDelayMs ?? 0);
-      if (!retry || (outcomeUnknown && !idempotent) || delay >= remaining()) {
+      if (!retry || (outcomeUnknown && !idempotent) || delay >= budget.remainingMs()) {
         throw this.#describe(method.name, { ...cause, outcomeUnknown });
       }
       onRetry?.(status);

@@ -8,6 +8,7 @@ import { test } from "node:test";
 import { Code, ConnectError, type ConnectRouter } from "@connectrpc/connect";
 import { connectNodeAdapter } from "@connectrpc/connect-node";
 import { deferred } from "../src/async.js";
+import { RetryBudget } from "../src/budget.js";
 import { resolveConfig } from "../src/config.js";
 import { Connection } from "../src/connection.js";
 import { ProducerService } from "../src/gen/queuebox/v1/producer_service_pb.js";
@@ -82,6 +83,36 @@ test("the timeout of a retry does not hide the earlier error", async () => {
   const silent = await listen(net.createServer());
   const { queue } = connect(`127.0.0.1:1,${silent}`, { tls: true, timeoutMs: 2000 });
   await assert.rejects(queue.enqueue(1), /ECONNREFUSED.*was not applied/);
+});
+
+for (const generateKeys of [true, false]) {
+  const outcome = generateKeys ? "is retried" : "is not retried without a key";
+  test(`an enqueue that a blocked event loop times out ${outcome}`, async () => {
+    const timeoutMs = 3000;
+    const keys: string[] = [];
+    const address = await startPeer((router) =>
+      router.rpc(ProducerService.method.enqueue, ({ idempotencyKey }) => {
+        if (keys.push(idempotencyKey) > 1) return { messageId: "1" };
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, timeoutMs);
+        return new Promise<never>(() => {});
+      }),
+    );
+    const enqueued = connect(address, { timeoutMs, generateKeys }).queue.enqueue(1);
+    if (generateKeys) await enqueued;
+    else await assert.rejects(enqueued, { code: "UNAVAILABLE", outcomeUnknown: true });
+    assert.deepEqual(keys, generateKeys ? [keys[0], keys[0]] : [""]);
+  });
+}
+
+test("blocks extend a call's budget by at most two minutes", (t) => {
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  const budget = new RetryBudget(10_000);
+  t.after(() => budget.close());
+  now += 110; // A tick that is only slightly late is no block.
+  assert.equal(budget.remainingMs(), 9890);
+  now = 130_000;
+  assert.equal(budget.remainingMs(), 0);
 });
 
 test("a failed Heartbeat stream does not undo an earlier failover", async (t) => {
