@@ -32,8 +32,28 @@ export interface Status {
   retryDelayMs?: number;
 }
 
+/**
+ * @internal Makes `instanceof` match the instances of the same class in other copies of this
+ * package, such as those in a framework's separate bundles. A bundler can change `type.name`.
+ */
+export function recognizeCopies(type: { prototype: object }, name: string): void {
+  const mark = Symbol.for(`queuebox.${name}`);
+  Object.defineProperty(type.prototype, mark, { value: true });
+  Object.defineProperty(type, Symbol.hasInstance, {
+    value(this: unknown, value: unknown): boolean {
+      // An application's subclass inherits this method, but must not match its parent's instances.
+      if (this !== type) return Function.prototype[Symbol.hasInstance].call(this, value);
+      return mark in Object(value);
+    },
+  });
+}
+
 /** A failed operation. Branch on `code` or `reason`, because the message text can change. */
 export class QueueBoxError extends Error {
+  static {
+    recognizeCopies(this, "QueueBoxError");
+  }
+
   override name = "QueueBoxError";
   readonly code: ErrorCode;
   /** A reason from docs/reference/errors.md, such as `QUEUE_FULL`. Network errors have none. */
@@ -60,6 +80,10 @@ export class QueueBoxError extends Error {
 
 /** The awaited message has no result, because it is dead or cancelled. The code is `ABORTED`. */
 export class MessageFailedError extends QueueBoxError {
+  static {
+    recognizeCopies(this, "MessageFailedError");
+  }
+
   override name = "MessageFailedError";
 
   constructor(
@@ -87,6 +111,10 @@ export class MessageFailedError extends QueueBoxError {
 
 /** The awaited message was completed, but its result was dropped. The code is `FAILED_PRECONDITION`. */
 export class ResultDroppedError extends QueueBoxError {
+  static {
+    recognizeCopies(this, "ResultDroppedError");
+  }
+
   override name = "ResultDroppedError";
 
   constructor(
@@ -113,6 +141,10 @@ export type CancellationCause = keyof typeof causes;
 
 /** The `reason` of an aborted `job.signal`. */
 export class Cancellation extends Error {
+  static {
+    recognizeCopies(this, "Cancellation");
+  }
+
   override name = "AbortError";
 
   constructor(override readonly cause: CancellationCause) {

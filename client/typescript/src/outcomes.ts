@@ -1,8 +1,8 @@
-import { errorReport, errorText, sanitize } from "./errors.js";
+import { errorReport, errorText, recognizeCopies, sanitize } from "./errors.js";
 import type { Failure } from "./message.js";
 import * as v from "./validate.js";
 
-// Unlike instanceof, a registered symbol works if a program loads both the ESM and CommonJS builds.
+// A registered symbol works if a program loads both the ESM and CommonJS builds.
 const settlement = Symbol.for("queuebox.settlement");
 
 function attach(error: Error, value: Failure): void {
@@ -11,6 +11,10 @@ function attach(error: Error, value: Failure): void {
 
 /** Dead-letters the message. Operators can filter by `code`, which is truncated to 255 bytes. */
 export class Reject extends Error {
+  static {
+    recognizeCopies(this, "Reject");
+  }
+
   override name = "Reject";
 
   constructor(
@@ -25,6 +29,10 @@ export class Reject extends Error {
 
 /** Retries the message after `delayMs` instead of the queue's backoff. The attempt counts. */
 export class RetryAfter extends Error {
+  static {
+    recognizeCopies(this, "RetryAfter");
+  }
+
   override name = "RetryAfter";
 
   constructor(
@@ -40,6 +48,10 @@ export class RetryAfter extends Error {
 
 /** Returns the message to its queue for `delayMs`. The attempt does not count. */
 export class Snooze extends Error {
+  static {
+    recognizeCopies(this, "Snooze");
+  }
+
   override name = "Snooze";
 
   constructor(readonly delayMs: number) {

@@ -445,3 +445,30 @@ test("recorded messages name their task", async () => {
     [undefined, "receipt"],
   );
 });
+
+test("errors are recognized across copies of the package", async () => {
+  const esm = await import("@queuebox/client");
+  const cjs = createRequire(import.meta.url)("@queuebox/client") as typeof esm;
+  assert.notEqual(cjs.QueueBoxError, esm.QueueBoxError);
+  const errors = {
+    QueueBoxError: new cjs.QueueBoxError({ code: "INTERNAL", message: "" }),
+    MessageFailedError: new cjs.MessageFailedError("1", "DEAD", "", "", ""),
+    ResultDroppedError: new cjs.ResultDroppedError("1", ""),
+    Cancellation: new cjs.Cancellation("lost"),
+    Reject: new cjs.Reject("bad"),
+    RetryAfter: new cjs.RetryAfter(1),
+    Snooze: new cjs.Snooze(1),
+  };
+  const names = Object.keys(errors) as (keyof typeof errors)[];
+  const classesOf = (value: unknown) => new Set(names.filter((name) => value instanceof esm[name]));
+  for (const name of names) {
+    const expected = name.endsWith("Error") ? [name, "QueueBoxError"] : [name];
+    assert.deepEqual(classesOf(errors[name]), new Set(expected));
+  }
+  for (const other of [new Error(), null, "text"]) assert.equal(classesOf(other).size, 0);
+
+  class Fraud extends esm.Reject {}
+  assert.ok(new Fraud("card") instanceof Fraud);
+  assert.ok(new Fraud("card") instanceof cjs.Reject);
+  assert.ok(!(errors.Reject instanceof Fraud));
+});
