@@ -1,3 +1,4 @@
+import { performance } from "node:perf_hooks"; // Fake timers replace the global one.
 import { setTimeout as delay } from "node:timers/promises";
 
 export interface Deferred<T> {
@@ -13,7 +14,7 @@ export function deferred<T = void>(): Deferred<T> {
 
 /** Returns monotonic milliseconds that, unlike performance.now(), all threads agree on. */
 export function sharedNow(): number {
-  return Number(process.hrtime.bigint()) / 1e6;
+  return performance.timeOrigin + performance.now();
 }
 
 /** Returns an exponential delay with jitter, from about 50 ms to `maxMs`. */
