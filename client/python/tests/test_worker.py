@@ -268,6 +268,11 @@ def test_handler_that_returns_a_lazy_map_does_not_complete():
     assert run_handler(offline, lambda job: map(print, [1]), 1).outcome == "retry"
 
 
+def test_job_tells_its_task():
+    assert run_handler(offline.task("resize"), lambda job: job.task, 1).result == "resize"
+    assert run_handler(offline, lambda job: job.task, 1).result == ""
+
+
 def test_follow_up_after_the_completion_is_refused():
     jobs = []
     run_handler(offline, jobs.append, 1)

@@ -1,7 +1,14 @@
 import type { StandardSchemaV1 } from "@standard-schema/spec";
 import { checkProgress, Checkpoints, encodeCheckpoint } from "./checkpoint.js";
 import type { Handle } from "./handle.js";
-import type { Completion, Destination, EnqueueOptions, MessageInfo, Outgoing } from "./message.js";
+import {
+  taskAttribute,
+  type Completion,
+  type Destination,
+  type EnqueueOptions,
+  type MessageInfo,
+  type Outgoing,
+} from "./message.js";
 import type { Encoding } from "./encoding.js";
 import { errorText, type QueueBoxError } from "./errors.js";
 import { invalidFollowUp } from "./outcomes.js";
@@ -9,6 +16,8 @@ import * as v from "./validate.js";
 
 /** A message that is being handled. */
 export interface Job<Data = unknown> extends MessageInfo {
+  /** The name of the message's task, or an empty string. */
+  readonly task: string;
   /** The decoded payload. */
   readonly data: Data;
   /** Aborted when the handler should stop. Its `reason` is a Cancellation with the first cause. */
@@ -134,7 +143,8 @@ export class ActiveJob<Data> {
   }
 
   static create<Data>(info: MessageInfo, data: Data, state: JobState): Job<Data> {
-    return Object.assign(new ActiveJob(data, state), info);
+    const task = info.attributes[taskAttribute] ?? "";
+    return Object.assign(new ActiveJob(data, state), info, { task });
   }
 
   get state(): JobState {

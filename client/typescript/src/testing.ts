@@ -134,11 +134,14 @@ export async function runHandler<Data, Result, Input>(
     batchOutcome: { completed: 0, dead: 0, cancelled: 0 },
     priority: 0,
     contentType: queue.payloads.codec.contentType,
-    attributes: queue.taskName ? { [taskAttribute]: queue.taskName } : {},
     metadata: {},
     createTime: new Date(),
     lastError: "",
     ...overrides,
+    attributes: {
+      ...(queue.taskName && { [taskAttribute]: queue.taskName }),
+      ...options.attributes,
+    },
   };
   const state = new JobState(queue.results, {
     signal,

@@ -472,3 +472,10 @@ test("errors are recognized across copies of the package", async () => {
   assert.ok(new Fraud("card") instanceof cjs.Reject);
   assert.ok(!(errors.Reject instanceof Fraud));
 });
+
+test("a job tells its task's name", async () => {
+  const name = (job: Job) => job.task;
+  const options = { attributes: { tenant: "acme" } };
+  assert.equal((await runHandler(queue.task("resize"), name, 1, options)).result, "resize");
+  assert.equal((await runHandler(queue, name, 1)).result, "");
+});

@@ -55,6 +55,8 @@ class Job(Generic[T]):
         self.id: str = message.message_id
         """The message ID, which is the same in every attempt."""
         self.queue: str = message.queue
+        self.task: str = message.attributes.get(TASK_ATTRIBUTE, "")
+        """The name of the message's task, or an empty string."""
         self.attempt: int = message.attempt
         """The attempt number, starting at 1."""
         self.max_attempts: int = message.max_attempts
@@ -88,8 +90,9 @@ class Job(Generic[T]):
         self._invalid_follow_up: QueueBoxError | None = None
 
     def __repr__(self) -> str:
-        task = self._message.attributes.get(TASK_ATTRIBUTE)
-        source = f"queue={self.queue!r}, task={task!r}" if task else f"queue={self.queue!r}"
+        source = f"queue={self.queue!r}"
+        if self.task:
+            source += f", task={self.task!r}"
         return f"{type(self).__name__}({source}, id={self.id!r}, attempt={self.attempt})"
 
     @property
