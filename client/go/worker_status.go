@@ -27,7 +27,8 @@ const (
 // WorkerStatus describes a worker for health checks.
 type WorkerStatus struct {
 	State WorkerState
-	// Healthy reports that State is WorkerRunning.
+	// Healthy reports that State is WorkerRunning. Use it for alerts and not for a liveness probe,
+	// because it is also false during a server outage.
 	Healthy bool
 	// Err is why the worker is disconnected or stuck, or has failed.
 	Err error

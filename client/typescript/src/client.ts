@@ -52,7 +52,7 @@ export class Client {
       timeoutMs: v.milliseconds(1, 24 * 3600_000),
       generateKeys: v.boolean,
       workerId: v.name,
-      logger: v.having("a Logger", "info", "warn", "error"),
+      logger: v.having("an object with the methods info, warn and error", "info", "warn", "error"),
       tracer: v.having("a Tracer from @queuebox/client/otel", ...Object.keys(noTracer)),
       sqlSchema: v.identifier,
     });

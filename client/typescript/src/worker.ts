@@ -30,7 +30,7 @@ export type WorkerState =
 
 export interface WorkerStatus {
   state: WorkerState;
-  /** True if the state is `running`. */
+  /** True if the state is `running`. A server outage clears it, so it is no liveness probe. */
   healthy: boolean;
   /** Why the worker is `failed`, `stuck` or `disconnected`. */
   error: QueueBoxError | undefined;

@@ -92,5 +92,6 @@ class WorkerStatus:
 
     state: WorkerState
     healthy: bool
+    """Whether the state is RUNNING. A server outage clears it, so it is no liveness probe."""
     error: QueueBoxError | None
     running: int

@@ -88,7 +88,7 @@ class BaseWorker:
         self._owns_process = False
 
     def status(self) -> WorkerStatus:
-        """Returns the state for a health check, without blocking. Only RUNNING is healthy."""
+        """Returns the state without blocking. Fail a liveness probe only on STUCK and FAILED."""
         consumers, error = self._consumers, self._failure
         if error:
             state = WorkerState.FAILED

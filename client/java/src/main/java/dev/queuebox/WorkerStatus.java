@@ -28,7 +28,10 @@ public record WorkerStatus(State state, QueueBoxException error, int running) {
     FAILED
   }
 
-  /** Returns whether the state is {@code RUNNING}. */
+  /**
+   * Returns whether the state is {@code RUNNING}. A server outage makes it false, so fail a
+   * liveness probe only on {@code STUCK} and {@code FAILED}.
+   */
   public boolean healthy() {
     return state == State.RUNNING;
   }
