@@ -20,6 +20,14 @@ groups:
           summary: Replica {{ $labels.instance }} cannot serve requests.
           runbook: docs/guides/troubleshoot.md#queueboxnotready
 
+      - alert: QueueBoxDatabaseFailing
+        expr: max by (job) (queuebox_problem{cause="storage_failing"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The database keeps failing enqueues, claims or settlements.
+          runbook: docs/guides/troubleshoot.md#queueboxdatabasefailing
+
       - alert: QueueBoxStorageFailures
         expr: sum by (job, instance) (rate(queuebox_storage_failures_total[5m])) > 0
         for: 10m

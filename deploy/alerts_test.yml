@@ -40,6 +40,7 @@ tests:
       - {series: 'queuebox_problem{instance="a",queue="",cause="key_blocked_by_dead"}', values: 0+0x20 1 0+0x70}
       - {series: 'queuebox_problem{instance="a",queue="",cause="diagnosis_incomplete"}', values: 0+0x20 1 0+0x70}
       - {series: 'queuebox_problem{instance="a",queue="",cause="reload_failed"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="storage_failing"}', values: 0+0x20 1 1 0+0x70}
     promql_expr_test:
       - expr: count_over_time(ALERTS{alertstate="firing"}[2h])
         eval_time: 90m
@@ -109,6 +110,7 @@ tests:
       - {series: 'queuebox_problem{instance="a",queue="",cause="diagnosis_incomplete"}', values: 1x30 0x10}
       - {series: 'queuebox_problem{instance="b",queue="high_failure_rate",cause="high_failure_rate"}', values: 1x30 stale}
       - {series: 'queuebox_problem{instance="a",queue="",cause="reload_failed"}', values: 1x30 0x10}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="storage_failing"}', values: 1x30 0x10}
     promql_expr_test:
       # The value is the number of minutes for which the alert was pending.
       - expr: 31 - sum by (alertname, queue, cause, severity) (count_over_time(ALERTS{alertstate="firing"}[1h]))
@@ -130,6 +132,7 @@ tests:
           - {labels: '{alertname="QueueBoxProblem",queue="retention_too_short",cause="retention_too_short",severity="warning"}', value: 15}
           - {labels: '{alertname="QueueBoxDiagnosisIncomplete",severity="warning"}', value: 5}
           - {labels: '{alertname="QueueBoxReloadFailed",severity="warning"}', value: 1}
+          - {labels: '{alertname="QueueBoxDatabaseFailing",severity="critical"}', value: 2}
       - expr: ALERTS
         eval_time: 32m
         exp_samples: []

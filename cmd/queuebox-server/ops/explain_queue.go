@@ -19,7 +19,7 @@ import (
 func (s *session) explainQueues(ctx context.Context, queue string) error {
 	var checked, printed int64
 	warn := s.warner()
-	reloadShown := false
+	shown := map[queueboxv1.QueueCause]bool{}
 	explain := func(name string) error {
 		resp, err := call(ctx, s, s.admin.ExplainQueue, &queueboxv1.ExplainQueueRequest{Queue: name})
 		if e, ok := errors.AsType[*rpcError](err); ok && e.code == codes.NotFound && queue == "" {
@@ -37,14 +37,12 @@ func (s *session) explainQueues(ctx context.Context, queue string) error {
 		if s.json {
 			return s.printWithQueue(name, resp)
 		}
-		// Every queue has the findings about failed reloads, so print them only for the first.
-		isReload := func(f *queueboxv1.QueueFinding) bool {
-			return f.GetCause() == queueboxv1.QueueCause_QUEUE_CAUSE_RELOAD_FAILED
+		resp.Findings = slices.DeleteFunc(resp.GetFindings(), func(f *queueboxv1.QueueFinding) bool { return shown[f.GetCause()] })
+		for _, f := range resp.GetFindings() {
+			// Every queue has these findings, so print them only for the first.
+			cause := f.GetCause()
+			shown[cause] = cause == queueboxv1.QueueCause_QUEUE_CAUSE_RELOAD_FAILED || cause == queueboxv1.QueueCause_QUEUE_CAUSE_STORAGE_FAILING
 		}
-		if reloadShown {
-			resp.Findings = slices.DeleteFunc(resp.GetFindings(), isReload)
-		}
-		reloadShown = reloadShown || slices.ContainsFunc(resp.GetFindings(), isReload)
 		return write(s.Stdout, formatFindings(name, resp.GetFindings()))
 	}
 	if queue != "" {

@@ -298,6 +298,8 @@ const (
 	QueueCause_QUEUE_CAUSE_RETENTION_TOO_SHORT QueueCause = 34
 	// A stored schedule does not run, because its owner no longer has the producer role on the queue.
 	QueueCause_QUEUE_CAUSE_SCHEDULE_SUSPENDED QueueCause = 35
+	// The database keeps failing a replica's enqueues, claims or settlements.
+	QueueCause_QUEUE_CAUSE_STORAGE_FAILING QueueCause = 36
 )
 
 // Enum value maps for QueueCause.
@@ -338,6 +340,7 @@ var (
 		33: "QUEUE_CAUSE_GROUP_PAUSED",
 		34: "QUEUE_CAUSE_RETENTION_TOO_SHORT",
 		35: "QUEUE_CAUSE_SCHEDULE_SUSPENDED",
+		36: "QUEUE_CAUSE_STORAGE_FAILING",
 	}
 	QueueCause_value = map[string]int32{
 		"QUEUE_CAUSE_UNSPECIFIED":            0,
@@ -375,6 +378,7 @@ var (
 		"QUEUE_CAUSE_GROUP_PAUSED":           33,
 		"QUEUE_CAUSE_RETENTION_TOO_SHORT":    34,
 		"QUEUE_CAUSE_SCHEDULE_SUSPENDED":     35,
+		"QUEUE_CAUSE_STORAGE_FAILING":        36,
 	}
 )
 
@@ -7780,7 +7784,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x15SKIP_REASON_DUE_LATER\x10\x06\x12\x1c\n" +
 	"\x18SKIP_REASON_WOULD_EXPIRE\x10\a\x12\x18\n" +
 	"\x14SKIP_REASON_CALLBACK\x10\b\x12\x18\n" +
-	"\x14SKIP_REASON_OBSOLETE\x10\t*\x8b\t\n" +
+	"\x14SKIP_REASON_OBSOLETE\x10\t*\xac\t\n" +
 	"\n" +
 	"QueueCause\x12\x1b\n" +
 	"\x17QUEUE_CAUSE_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -7818,7 +7822,8 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x19QUEUE_CAUSE_CALLBACK_HELD\x10 \x12\x1c\n" +
 	"\x18QUEUE_CAUSE_GROUP_PAUSED\x10!\x12#\n" +
 	"\x1fQUEUE_CAUSE_RETENTION_TOO_SHORT\x10\"\x12\"\n" +
-	"\x1eQUEUE_CAUSE_SCHEDULE_SUSPENDED\x10#*f\n" +
+	"\x1eQUEUE_CAUSE_SCHEDULE_SUSPENDED\x10#\x12\x1f\n" +
+	"\x1bQUEUE_CAUSE_STORAGE_FAILING\x10$*f\n" +
 	"\x0eScheduleMissed\x12\x1f\n" +
 	"\x1bSCHEDULE_MISSED_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16SCHEDULE_MISSED_LATEST\x10\x01\x12\x17\n" +

@@ -46,6 +46,7 @@ const (
 	CauseGroupPaused
 	CauseRetentionTooShort
 	CauseScheduleSuspended
+	CauseStorageFailing
 )
 
 // causes holds the properties of each cause. The methods of QueueCause describe them.
@@ -87,6 +88,7 @@ var causes = map[QueueCause]struct {
 	CauseCallbackHeld:        {name: "callback_held", alerts: true},
 	CauseGroupPaused:         {name: "group_paused", alerts: true},
 	CauseRetentionTooShort:   {name: "retention_too_short", alerts: true},
+	CauseStorageFailing:      {name: "storage_failing", failing: true, alerts: true, wholeReplica: true},
 }
 
 // Causes returns every cause, in no particular order.

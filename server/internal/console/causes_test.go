@@ -169,6 +169,7 @@ func causeCases() map[api.QueueCause]causeCase {
 		api.CauseScheduleSuspended:  {title: "Schedule suspended", arrange: raise(api.CauseScheduleSuspended, "q")},
 		api.CauseStageDisabled:      {title: "Stage disabled", arrange: raise(api.CauseStageDisabled, "q")},
 		api.CauseRetentionTooShort:  {title: "Retention too short", arrange: raise(api.CauseRetentionTooShort, "q")},
+		api.CauseStorageFailing:     {title: "Database failing", arrange: raise(api.CauseStorageFailing, "")},
 		api.CauseReloadFailed:       {title: "Reload failed", arrange: raise(api.CauseReloadFailed, "")},
 		api.CauseDiagnosisIncomplete: {title: "Health unknown", arrange: func(s scene) {
 			s.a.Store.Inject(faults.RecordVersions, faults.Fault{Err: storage.ErrUnavailable})
@@ -227,7 +228,7 @@ func TestCauses_ExplainConsoleAndMetricAgreeOnEveryCause(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				require.Equal(t, titles, show("/queue?queue=q", `<div><h3>([^<]*)</h3>`))
 				require.Equal(t, titles[:1], show("/", `(?s)<bdi>q</bdi></a></th>.*?<span class="badge \w+">([^<]*)`))
-				require.Equal(t, titles[:min(1, len(problems))], show("/", `(?:<bdi>q</bdi></a>|All queues) <span class="cause">([^<]*)`))
+				require.Equal(t, titles[:min(1, len(problems))], show("/", `(?:<bdi>q</bdi></a>|All queues:) <span class="cause">([^<]*)`))
 			})
 		})
 	}

@@ -103,6 +103,8 @@ func describe(queue string, f *diagnosis.QueueFinding) (string, []action) {
 		return "Retention too short", relay
 	case api.CauseStageDisabled:
 		return "Stage disabled", relay
+	case api.CauseStorageFailing:
+		return "Database failing", []action{{Label: "View system", URL: "/system"}}
 	case api.CauseReloadFailed:
 		return "Reload failed", []action{{Label: "View faults", URL: "/relay"}}
 	case api.CauseScheduleMissed:

@@ -93,7 +93,7 @@ func delays(f *finding, id string, m *storage.Message, x *diagnosis.Explanation)
 	switch f.Cause {
 	case api.CausePaused, api.CauseNoWorkers, api.CauseWorkersBusy, api.CauseInFlightLimit, api.CauseRateLimit:
 		return f.Problem && m.State == storage.StatePending
-	case api.CauseDestinationFailing, api.CauseHighFailureRate, api.CauseWorkerCrashLooping:
+	case api.CauseStorageFailing, api.CauseDestinationFailing, api.CauseHighFailureRate, api.CauseWorkerCrashLooping:
 		return f.Problem
 	case api.CauseCallbackHeld:
 		return false // the message's own explanation has the same advice

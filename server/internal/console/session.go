@@ -84,7 +84,9 @@ type signInPage struct {
 func (c *console) askToSignIn(r *request, err error) {
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Reason == api.ReasonStorageUnavailable {
 		r.caller.Principal = &auth.Principal{}
-		c.render(r, http.StatusServiceUnavailable, "unavailable", "the server cannot verify your session until it is ready and can read the database")
+		// The session is not verified, but the cause is safe to show to any client.
+		cause := cmp.Or(c.NotReady(), "the server cannot verify your session until it can read the database")
+		c.render(r, http.StatusServiceUnavailable, "unavailable", cause)
 		return
 	}
 	// Delete a rejected cookie, unless the request is a background refresh by the page's script

@@ -250,6 +250,7 @@ type diagnosis struct {
 // explain derives the findings from the facts. A rule that finds a problem in the messages or the
 // history needs a matching condition in [suspect].
 func (d *diagnosis) explain() {
+	d.explainStorage() // first, because it can cause most other problems
 	switch {
 	case d.keepsRejected && d.rejected.Problem:
 		// The messages wait for a replay, not for a worker. The problem is that of the source's queue.
@@ -277,11 +278,11 @@ func (d *diagnosis) explain() {
 	}
 	d.explainKeys()
 	d.explainAttempts()
-	// While a whole destination is failing or held, explainBacklog would wrongly blame the workers.
-	if d.Ready > 0 && !d.queue.Paused && !d.destinationDown() {
+	// While the database or a destination is failing, explainBacklog would wrongly blame the workers.
+	if d.Ready > 0 && !d.queue.Paused && !d.faultExplainsBacklog() {
 		d.explainBacklog()
 	}
-	if d.lagging.Description != "" && !d.destinationDown() {
+	if d.lagging.Description != "" && !d.faultExplainsBacklog() {
 		d.add(d.lagging, "%s", d.lagging.Description)
 	}
 	d.explainPausedGroups()

@@ -31,18 +31,31 @@ func (dg *Diagnoser) ListFaults(ctx context.Context, c access.Caller) (_ []fault
 	return all, cmp.Or(err, s.faultsErr)
 }
 
-// explainFaults adds a finding for each fault of the named queue, or of a whole replica if the name
-// is empty.
-func (d *diagnosis) explainFaults(queue string) {
+// explainStorage adds a finding for each operation that the database keeps failing.
+func (d *diagnosis) explainStorage() {
 	for i := range d.faults {
-		if f := &d.faults[i]; f.Queue == queue {
-			text := f.Description
-			if d.details && f.Detail != "" {
-				text += " " + f.Detail
-			}
-			d.add(QueueFinding{Cause: f.Cause, Problem: !f.Notice, Command: f.Command}, "%s %s", text, reportedBy(f))
+		if f := &d.faults[i]; f.Cause == api.CauseStorageFailing {
+			d.explainFault(f)
 		}
 	}
+}
+
+// explainFaults adds a finding for each other fault of the named queue, or of a whole replica if the
+// name is empty.
+func (d *diagnosis) explainFaults(queue string) {
+	for i := range d.faults {
+		if f := &d.faults[i]; f.Queue == queue && f.Cause != api.CauseStorageFailing {
+			d.explainFault(f)
+		}
+	}
+}
+
+func (d *diagnosis) explainFault(f *fault.Report) {
+	text := f.Description
+	if d.details && f.Detail != "" {
+		text += " " + f.Detail
+	}
+	d.add(QueueFinding{Cause: f.Cause, Problem: !f.Notice, Command: f.Command}, "%s %s", text, reportedBy(f))
 }
 
 func reportedBy(f *fault.Report) string {
@@ -69,7 +82,10 @@ func (d *diagnosis) hasFault(cause api.QueueCause) bool {
 	return slices.ContainsFunc(d.faults, func(f fault.Report) bool { return f.Cause == cause })
 }
 
-// destinationDown reports whether all of the queue's deliveries are failing or held.
-func (d *diagnosis) destinationDown() bool {
-	return slices.ContainsFunc(d.faults, func(f fault.Report) bool { return f.Cause == api.CauseDestinationFailing && !f.Partial })
+// faultExplainsBacklog reports whether the database or the queue's whole destination keeps messages
+// from being processed.
+func (d *diagnosis) faultExplainsBacklog() bool {
+	return slices.ContainsFunc(d.faults, func(f fault.Report) bool {
+		return (f.Cause == api.CauseStorageFailing || f.Cause == api.CauseDestinationFailing) && !f.Partial
+	})
 }

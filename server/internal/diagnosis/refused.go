@@ -3,6 +3,7 @@ package diagnosis
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -45,11 +46,13 @@ func (dg *Diagnoser) explainMissing(ctx context.Context, queue string) (QueueExp
 		return QueueExplanation{}, err
 	}
 	s, _ := dg.currentShared(ctx) // without the faults, the answer is that the queue is missing
-	d.faults = dg.currentFaults(&s)[queue]
+	faults := dg.currentFaults(&s)
+	d.faults = slices.Concat(faults[queue], faults[""])
 	if !d.refused.Problem && !d.hasIncoming() && !d.hasFault(api.CauseStageDisabled) { // a stage may be unable to create its queue
 		return QueueExplanation{}, api.QueueNotFound(queue)
 	}
 	err := dg.db.Clock.Fill(ctx, &d.Now)
+	d.explainStorage()
 	d.explainFaults(queue)
 	if d.refused.Problem {
 		d.problems = append(d.problems, d.refused)

@@ -44,6 +44,13 @@ func (dg *Diagnoser) System(ctx context.Context, c access.Caller) (s System, err
 	if warning := dg.db.DiskWarning(); warning != "" {
 		s.Warnings = append(s.Warnings, warning)
 	}
+	shared := dg.shared.Peek(struct{}{}).Value // the database may not answer
+	faults := dg.currentFaults(&shared)[""]
+	for i := range faults {
+		if f := &faults[i]; f.Cause == api.CauseStorageFailing {
+			s.Warnings = append(s.Warnings, f.Description+" "+reportedBy(f))
+		}
+	}
 	for _, f := range dg.broker.Jobs.Failures() {
 		switch {
 		case f.Queue == "":

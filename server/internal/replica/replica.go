@@ -82,6 +82,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		History: history.New(history.Config{Store: db, Now: now, DatabaseTime: db.Clock.Read, Logger: o.Logger}),
 		Faults:  fault.NewTable(db, o.Replica, now),
 	}
+	watchStorage(db, r.Faults, now)
 	r.Access = access.New(access.Config{
 		RequirePrincipal: t.RequirePrincipal,
 		PrincipalLimits:  o.PrincipalLimits,

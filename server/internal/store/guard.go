@@ -27,6 +27,7 @@ type storeGuard struct {
 	now     func() time.Time
 	measure intercept.Hook
 	gate    *gate.Gate
+	watches map[storeop.Op]func(context.Context, error)
 
 	// While fault says that the schema is unsupported or incomplete, calls are rejected. During
 	// a restore, a write could otherwise succeed before the unique indexes exist, and conflict with
@@ -50,6 +51,14 @@ type diskFailure struct {
 }
 
 func (g *storeGuard) hook(ctx context.Context, op storeop.Op, call func() error) error {
+	err := g.run(ctx, op, call)
+	if observe := g.watches[op]; observe != nil {
+		observe(ctx, err)
+	}
+	return err
+}
+
+func (g *storeGuard) run(ctx context.Context, op storeop.Op, call func() error) error {
 	fault := g.fault.Load()
 	gated := !op.Has(storeop.RunsDuringFault)
 	if fault != nil && gated && (errors.Is(fault.err, storage.ErrSchema) || op.Has(storeop.TakesExpired)) {
@@ -76,6 +85,14 @@ func (g *storeGuard) hook(ctx context.Context, op storeop.Op, call func() error)
 		return g.explain(ctx, err)
 	}
 	return err
+}
+
+// Watch passes the result of each call of op to observe. It must precede the first storage call.
+func (db *DB) Watch(op storeop.Op, observe func(context.Context, error)) {
+	if db.guard.watches == nil {
+		db.guard.watches = map[storeop.Op]func(context.Context, error){}
+	}
+	db.guard.watches[op] = observe
 }
 
 // Faulty reports whether some or all calls are being rejected.

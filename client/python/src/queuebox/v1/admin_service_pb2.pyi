@@ -72,6 +72,7 @@ class QueueCause(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     QUEUE_CAUSE_GROUP_PAUSED: _ClassVar[QueueCause]
     QUEUE_CAUSE_RETENTION_TOO_SHORT: _ClassVar[QueueCause]
     QUEUE_CAUSE_SCHEDULE_SUSPENDED: _ClassVar[QueueCause]
+    QUEUE_CAUSE_STORAGE_FAILING: _ClassVar[QueueCause]
 
 class ScheduleMissed(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -138,6 +139,7 @@ QUEUE_CAUSE_CALLBACK_HELD: QueueCause
 QUEUE_CAUSE_GROUP_PAUSED: QueueCause
 QUEUE_CAUSE_RETENTION_TOO_SHORT: QueueCause
 QUEUE_CAUSE_SCHEDULE_SUSPENDED: QueueCause
+QUEUE_CAUSE_STORAGE_FAILING: QueueCause
 SCHEDULE_MISSED_UNSPECIFIED: ScheduleMissed
 SCHEDULE_MISSED_LATEST: ScheduleMissed
 SCHEDULE_MISSED_ALL: ScheduleMissed
