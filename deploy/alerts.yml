@@ -158,6 +158,15 @@ groups:
           summary: The TLS certificate of {{ $labels.instance }} expires within 7 days.
           runbook: docs/guides/troubleshoot.md#queueboxcertificateexpiring
 
+      # The last day is left out, so that short-lived and expired tokens raise no alert.
+      - alert: QueueBoxTokenExpiring
+        expr: (max by (job, principal, token_id) (queuebox_token_expiry_timestamp_seconds) - time() > 86400) < 7 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Token {{ $labels.token_id }} of {{ $labels.principal }} expires within 7 days.
+          runbook: docs/guides/troubleshoot.md#queueboxtokenexpiring
+
       - alert: QueueBoxReloadFailed
         expr: max by (job) (queuebox_problem{cause="reload_failed"}) > 0
         for: 1m

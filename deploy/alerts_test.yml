@@ -23,6 +23,9 @@ tests:
       - {series: 'queuebox_messages_dead_total{instance="a",queue="q",reason="rejected"}', values: 0+0x90}
       - {series: 'queuebox_queue_refused_messages{instance="a",queue="q"}', values: _x20 3x2 stale}
       - {series: 'queuebox_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 2592000x90}
+      - {series: 'queuebox_token_expiry_timestamp_seconds{instance="a",principal="mailer",token_id="eight-days"}', values: 691200x90}
+      - {series: 'queuebox_token_expiry_timestamp_seconds{instance="a",principal="mailer",token_id="one-day"}', values: 86400x90}
+      - {series: 'queuebox_token_expiry_timestamp_seconds{instance="a",principal="mailer",token_id="expired"}', values: 1x90}
       - {series: 'queuebox_audit_events_total{instance="a",outcome="ok"}', values: 0+100x90}
       - {series: 'queuebox_audit_events_total{instance="a",outcome="denied"}', values: 0+0x20 5x70}
       - {series: 'queuebox_problem{instance="a",queue="",cause="high_failure_rate"}', values: 0+0x20 1 0+0x70}
@@ -68,6 +71,9 @@ tests:
       - {series: 'queuebox_queue_refused_messages{instance="a",queue="q"}', values: 3x90}
       - {series: 'queuebox_queue_refused_messages{instance="b",queue="q"}', values: 3x90}
       - {series: 'queuebox_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 86400x90}
+      - {series: 'queuebox_token_expiry_timestamp_seconds{instance="a",principal="mailer",token_id="six-days"}', values: 518400x90}
+      - {series: 'queuebox_token_expiry_timestamp_seconds{instance="b",principal="mailer",token_id="six-days"}', values: 518400x90}
+      - {series: 'queuebox_token_expiry_timestamp_seconds{instance="a",principal="mailer",token_id="two-days"}', values: 172800x90}
       - {series: 'queuebox_audit_events_total{instance="a",outcome="denied"}', values: 0+5x90}
     promql_expr_test:
       - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
@@ -86,6 +92,7 @@ tests:
           - {labels: '{alertname="QueueBoxDeadLetters",queue="new"}', value: 1}
           - {labels: '{alertname="QueueBoxMessagesRefused",queue="q"}', value: 1}
           - {labels: '{alertname="QueueBoxCertificateExpiring"}', value: 1}
+          - {labels: '{alertname="QueueBoxTokenExpiring"}', value: 2}
           - {labels: '{alertname="QueueBoxRequestsDenied"}', value: 1}
 
   - name: each cause fires once, after its delay and until the repair

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
@@ -110,7 +110,8 @@ func TestReference_Metrics(t *testing.T) {
 	require.NoError(t, stream.CloseSend())
 	h.eventually("the queue is counted", func() bool { return h.metric(`queuebox_queue_paused{queue="q"} 0`) })
 	cert, authFile := testcert.NewCA(t), filepath.Join(t.TempDir(), "auth.yaml")
-	require.NoError(t, os.WriteFile(authFile, []byte("principals: {}"), 0o600))
+	_, err = authn.CreateToken(authFile, "ops", auth.Unrestricted("ops").Grants, time.Now().Add(time.Hour))
+	require.NoError(t, err)
 	secure := serve(t, func(c *Config) {
 		c.Security = authn.Config{CertFile: cert.CertFile, KeyFile: cert.KeyFile, AuthFile: authFile}
 	})

@@ -55,8 +55,8 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Message }
 
-func expiredError(at time.Time) error {
-	return &Error{Expired, "the credential expired at " + at.UTC().Format(time.RFC3339) + "; obtain a new one"}
+func expiredError(what string, at time.Time) error {
+	return &Error{Expired, what + " expired at " + at.UTC().Format(time.RFC3339) + "; obtain a new one"}
 }
 
 // Authenticator verifies credentials. It is safe for concurrent use.
@@ -76,6 +76,7 @@ type Authenticator struct {
 	certificate atomic.Pointer[tls.Certificate]
 	clientCAs   atomic.Pointer[x509.CertPool]
 	failures    *prometheus.CounterVec
+	tokenExpiry *prometheus.GaugeVec
 
 	// mu guards the fields below. The cache can be read without it.
 	mu         sync.Mutex
@@ -128,6 +129,11 @@ func New(cfg Config, log *slog.Logger, registry prometheus.Registerer) (*Authent
 		return nil, err
 	}
 	a := &Authenticator{cfg: cfg, log: log, cache: cache, bindings: map[string]*binding{}, reloaded: make(chan struct{}, 1)}
+	a.tokenExpiry = prometheus.NewGaugeVec(prometheus.GaugeOpts{
+		Name: "queuebox_token_expiry_timestamp_seconds",
+		Help: "[STABLE] Unix time at which a token of the auth file expires. `token list` shows the ids. A token " +
+			"that never expires has no series.",
+	}, []string{"principal", "token_id"})
 	if err := a.loadFiles(); err != nil {
 		return nil, err
 	}
@@ -157,7 +163,8 @@ func (a *Authenticator) registerMetrics(registry prometheus.Registerer) error {
 		f.usable = reloaded.WithLabelValues(f.label)
 		f.usable.Set(1)
 	}
-	if err := errors.Join(registry.Register(a.failures), registry.Register(reloaded)); err != nil || a.cfg.CertFile == "" {
+	err := errors.Join(registry.Register(a.failures), registry.Register(reloaded), registry.Register(a.tokenExpiry))
+	if err != nil || a.cfg.CertFile == "" {
 		return err
 	}
 	return registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
@@ -271,7 +278,11 @@ func (a *Authenticator) bind(key *cacheKey, c credential) (*auth.Principal, erro
 		p.Expires = c.expires
 	}
 	if expired(p.Expires) {
-		return nil, expiredError(p.Expires)
+		what := "the credential"
+		if id := matched[0]; id.kind == tokenHash {
+			what = fmt.Sprintf("token %s of principal %s", id.value[:idLength], p.Name)
+		}
+		return nil, expiredError(what, p.Expires)
 	}
 	if key != nil {
 		a.cache.Add(*key, &p)

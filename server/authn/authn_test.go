@@ -3,6 +3,7 @@ package authn_test
 import (
 	"context"
 	"crypto/x509"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -158,6 +159,30 @@ func TestAuthn_ListenerPolicy(t *testing.T) {
 		require.Equal(t, allowed, config.CheckListener(&net.TCPAddr{IP: net.IPv6unspecified}) == nil, "%+v", config)
 		require.NoError(t, config.CheckListener(&net.TCPAddr{IP: net.IPv6loopback}))
 	}
+}
+
+func TestAuthn_ExpiringTokenIsNamedUntilItIsRevoked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const metric = "queuebox_token_expiry_timestamp_seconds"
+		f := newFiles(t)
+		expires := time.Now().Add(time.Minute)
+		token := f.token("mailer", expires)
+		id := authn.TokenID(token)
+		f.token("ops", time.Time{})
+		r := f.run()
+		require.Equal(t, expires.Unix(), r.metric(metric))
+		families, err := r.registry.Gather()
+		require.NoError(t, err)
+		require.Regexp(t, `"principal" +value:"mailer".*"token_id" +value:"`+id, fmt.Sprint(families))
+
+		advance(time.Minute)
+		_, err = r.Authenticate(t.Context(), token, nil)
+		require.ErrorContains(t, err, "token "+id+" of principal mailer expired", "the audit log records this text")
+
+		f.revoke(id)
+		advance(time.Minute)
+		require.Zero(t, r.metric(metric))
+	})
 }
 
 func TestInvalidConfiguration(t *testing.T) {

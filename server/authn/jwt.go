@@ -55,7 +55,7 @@ func (a *Authenticator) verifyJWT(ctx context.Context, token string, checkUse fu
 	case c.Expiry == nil:
 		return credential{}, &Error{Expired, `the JWT has no "exp" claim; obtain one that expires`}
 	case time.Until(c.Expiry.Time()) <= 0:
-		return credential{}, expiredError(c.Expiry.Time())
+		return credential{}, expiredError("the credential", c.Expiry.Time())
 	case time.Until(c.NotBefore.Time()) > clockSkew || time.Until(c.IssuedAt.Time()) > clockSkew:
 		return credential{}, invalidJWT("is not valid yet; check the clocks of the server and the issuer")
 	}

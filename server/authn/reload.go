@@ -67,6 +67,12 @@ func (a *Authenticator) setPrincipals(contents [][]byte) error {
 		a.index = index
 		a.issuers = issuers
 	})
+	a.tokenExpiry.Reset()
+	for _, t := range f.tokens() {
+		if !t.Expires.IsZero() {
+			a.tokenExpiry.WithLabelValues(t.Principal, t.ID).Set(float64(t.Expires.Unix()))
+		}
+	}
 	a.auditChanges(&a.authFacts, f.facts(index))
 	select {
 	case a.reloaded <- struct{}{}:

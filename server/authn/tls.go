@@ -46,7 +46,7 @@ func (a *Authenticator) setCertificate(contents [][]byte) error {
 	}
 	pair.Leaf = chain[0]
 	if expired(pair.Leaf.NotAfter) {
-		return expiredError(pair.Leaf.NotAfter)
+		return expiredError("the certificate", pair.Leaf.NotAfter)
 	}
 	a.certificate.Store(&pair)
 	return nil
@@ -96,7 +96,7 @@ func (a *Authenticator) verifyCertificate(presented []*x509.Certificate) (creden
 	leaf := presented[0]
 	intermediates := x509.NewCertPool()
 	if expired(leaf.NotAfter) {
-		return credential{}, expiredError(leaf.NotAfter)
+		return credential{}, expiredError("the certificate", leaf.NotAfter)
 	}
 	for _, cert := range presented[1:] {
 		intermediates.AddCert(cert)

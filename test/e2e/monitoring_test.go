@@ -127,8 +127,11 @@ func TestMonitoring_PrometheusReturnsDataForEveryQuery(t *testing.T) {
 	program, promtool := need.Program(t, "prometheus"), need.Program(t, "promtool")
 	t.Parallel()
 	db, cert := SQLite(t), testcert.NewCA(t).Issue(t, "localhost")
-	// The second replica serves no requests. It has the metrics that exist only with TLS.
-	busy, secure := db.Start(t), db.Start(t, "--tls-cert", cert.CertFile, "--tls-key", cert.KeyFile)
+	authFile := filepath.Join(t.TempDir(), "auth.yaml")
+	text, code := Run(t, nil, "token", "create", "ops", "--grant=admin:*", "--expires=90d", "--auth-file", authFile)
+	require.Zero(t, code, text)
+	// The second replica serves no requests. It has the metrics that exist only with TLS and tokens.
+	busy, secure := db.Start(t), db.Start(t, "--tls-cert", cert.CertFile, "--tls-key", cert.KeyFile, "--auth-file", authFile)
 	prometheus, c := &Server{HTTPAddr: startPrometheus(t, program, busy, secure)}, busy.Client(t)
 
 	enqueueMany(t, c, "backlog", 10)
