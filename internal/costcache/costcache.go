@@ -22,6 +22,8 @@ const (
 	// If a value that took largeRows or more to load expired only recently, Get returns it instead
 	// of waiting for a new one.
 	largeRows = 10_000
+	// outdatedAfter is the age after which Recent prefers no value to one that it could not refresh.
+	outdatedAfter = 30 * time.Second
 	// evictAfter is the age after which a value may be dropped from memory.
 	evictAfter = time.Hour
 )
@@ -89,7 +91,7 @@ func (c *Cache[K, V]) Get(ctx context.Context, key K, zeroOK bool) (V, error) {
 
 // Recent returns the values of several keys and refreshes expired ones in the background. It waits
 // only if a value is missing or long out of date, and for at most [Wait] in total. It returns the
-// zero value for a key whose first load is still running.
+// zero value for a key that is still loading, if its value is missing or outdated.
 func (c *Cache[K, V]) Recent(ctx context.Context, keys ...K) ([]V, error) {
 	entries := make([]Entry[V], len(keys))
 	values := make([]V, len(keys))
@@ -111,6 +113,10 @@ func (c *Cache[K, V]) Recent(ctx context.Context, keys ...K) ([]V, error) {
 			}
 			values[i] = e.running.value
 		case <-wait.Done():
+			if c.Now().Sub(e.Loaded) > outdatedAfter {
+				var none V
+				values[i] = none
+			}
 		}
 	}
 	return values, ctx.Err()

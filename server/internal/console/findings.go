@@ -31,7 +31,7 @@ type action struct {
 // Findings returns the diagnosis of a queue, problems first. The result is never empty.
 func (r *request) Findings(s *monitor.QueueSummary) []finding {
 	if len(s.Findings) == 0 {
-		return []finding{{Queue: s.Name, Title: "Checking", Tone: "neutral", QueueFinding: diagnosis.QueueFinding{Description: "The first diagnosis takes a few seconds."}}}
+		return []finding{{Queue: s.Name, Title: "Checking", Tone: "neutral", QueueFinding: diagnosis.QueueFinding{Description: "The diagnosis takes a few seconds."}}}
 	}
 	list := make([]finding, len(s.Findings))
 	for i, f := range s.Findings {

@@ -76,7 +76,7 @@ type QueueSummary struct {
 	// Stats.AsOf is zero if the queue has not been counted yet.
 	Stats storage.QueueStats
 	// Findings and Warnings are as in the result of ExplainQueue. Findings is empty
-	// until the queue's first summary has been computed.
+	// until a recent summary has been computed.
 	Findings []diagnosis.QueueFinding
 	Warnings []string
 	// Workers has at most 1,000 elements.

@@ -57,6 +57,23 @@ func TestMonitor_OverviewFindsAStuckQueueBeyondTheFirstPage(t *testing.T) {
 	})
 }
 
+func TestMonitor_ShowsNoSummaryOfAnEarlierVisit(t *testing.T) {
+	withMonitor(t, func(t *testing.T, h *harness) {
+		h.fill("q", 0)
+		require.Equal(t, api.CauseEmpty, h.watch(access.Caller{}, OverviewRequest{}, 5*time.Second).Queues[0].Findings[0].Cause)
+		h.add(77)
+		time.Sleep(80 * time.Second) // the next summary must wait for the other replicas' workers
+
+		o, err := h.Overview(t.Context(), access.Caller{}, OverviewRequest{})
+		require.NoError(t, err)
+		require.Empty(t, o.Queues[0].Findings)
+		require.EqualValues(t, 77, o.Stats.Ready)
+		require.Equal(t, 1, o.Problems)
+
+		require.Equal(t, api.CauseNoWorkers, h.watch(access.Caller{}, OverviewRequest{}, 10*time.Second).Queues[0].Findings[0].Cause)
+	})
+}
+
 func TestMonitor_OverviewRanksAFailingQueueFirst(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		for i := range 2 * maxOverviewPage {
