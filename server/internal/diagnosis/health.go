@@ -168,8 +168,9 @@ func (d *diagnosis) explainFailures() {
 	if first, _, ok := recurring(d.recent, newLosses(d.recent)); ok {
 		h = from(d.recent, first)
 		sum := h.Total()
-		d.add(QueueFinding{Cause: api.CauseWorkerCrashLooping, Problem: true, Command: d.command("workers list")},
-			"In the last %v, workers lost %d claims, because leases expired or streams broke.%s Look for crashes, pauses and hung handlers.",
+		d.add(QueueFinding{Cause: api.CauseWorkerCrashLooping, Problem: true, Command: d.command("messages list --state=processing")},
+			"In the last %v, workers lost %d claims, because leases expired or streams broke.%s Look for crashes, pauses and hung handlers. "+
+				"A message with many attempts may be the cause.",
 			length(h), sum.Lost, cmp.Or(naming("The worker that lost most is", sum.Workers.Top()), naming("The latest was", d.lostBy)))
 	}
 }

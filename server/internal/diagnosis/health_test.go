@@ -95,7 +95,7 @@ func TestHealth_EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 			},
 		},
 		{
-			name: "a worker crashes", cause: api.CauseWorkerCrashLooping, text: `lost most is "mailer"`, within: 2 * time.Minute,
+			name: "a worker crashes", cause: api.CauseWorkerCrashLooping, text: `lost most is "mailer".*message with many attempts`, within: 2 * time.Minute,
 			fail: func(b *replicatest.Replica, _ int) { crash(b, "mailer") },
 		},
 		{
