@@ -30,6 +30,7 @@ func TestInterceptorOrder(t *testing.T) {
 	d := requireReason(t, err, codes.Internal, "INTERNAL")
 	require.NotContains(t, err.Error(), "secret", "the cause is only in the log")
 	require.NotEmpty(t, d.metadata["error_id"])
+	require.ErrorContains(t, err, d.metadata["error_id"], "the SDKs log only the text")
 	require.Equal(t, []string{"req-77"}, header.Get("x-request-id"))
 
 	scrape := h.scrape()

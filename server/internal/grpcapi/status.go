@@ -78,7 +78,7 @@ func (m *errorMapper) report(ctx context.Context, err error) *api.Error {
 	}
 	m.log.ErrorContext(ctx, "internal error", attrs...)
 	return &api.Error{
-		Reason: e.Reason, Message: "internal error; report metadata.error_id to the server's operator",
+		Reason: e.Reason, Message: "internal error; report error_id " + id + " to the server's operator",
 		Metadata: map[string]string{"error_id": id},
 	}
 }
