@@ -4,12 +4,14 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"os"
 	"runtime"
 	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/queuebox/queuebox/internal/config"
 	"github.com/queuebox/queuebox/server/authn"
@@ -26,7 +28,7 @@ type doctorCmd struct {
 }
 
 // Run checks the database and prints the findings. It returns an error if any finding has the
-// severity "fault", which means that QueueBox cannot run correctly on this database.
+// severity "fault", which means that QueueBox cannot run correctly with these options.
 func (c *doctorCmd) Run(a *app) error {
 	if err := a.loader.Finish(&c.StorageOptions, &c.ConnectionOptions); err != nil {
 		return usageError{err}
@@ -44,6 +46,7 @@ func (c *doctorCmd) Run(a *app) error {
 		return explainStorage(c.Storage, "", err)
 	}
 	findings = append(findings, c.checkFiles(a)...)
+	findings = append(findings, c.checkSecurity()...)
 	faults := 0
 	for i, f := range findings {
 		if f.Severity == storage.SeverityFault {
@@ -65,6 +68,25 @@ func (c *doctorCmd) Run(a *app) error {
 		return fmt.Errorf("doctor found %s in %s", english.Plural(faults, "fault", ""), c.Storage)
 	}
 	return nil
+}
+
+// checkSecurity loads the TLS and auth files, if there are any, as the serve command does.
+func (c *doctorCmd) checkSecurity() []storage.Finding {
+	if c.SecurityOptions == (config.SecurityOptions{}) {
+		return nil
+	}
+	err := c.CheckComplete()
+	if err == nil {
+		files := authn.Config{CertFile: c.TLSCert, KeyFile: c.TLSKey, ClientCAFile: c.TLSClientCA, AuthFile: c.AuthFile}
+		_, err = authn.New(files, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+	}
+	if err != nil {
+		return []storage.Finding{{
+			Check: "security", Severity: storage.SeverityFault, Problem: err.Error(),
+			Remedy: "fix this before you restart a replica, which would not start",
+		}}
+	}
+	return []storage.Finding{{Check: "security", Severity: storage.SeverityOK}}
 }
 
 // checkFiles warns about each file with messages or secrets that every user can read or write.

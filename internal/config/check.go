@@ -110,9 +110,8 @@ func (o *Options) Check() error {
 	return nil
 }
 
-// checkSecurity rejects an incomplete combination of security options. It also requires both
-// encryption and authentication on a non-loopback API address, unless --insecure is set (A1).
-func (o *Options) checkSecurity() error {
+// CheckComplete rejects an incomplete combination of security options.
+func (o *SecurityOptions) CheckComplete() error {
 	set := map[string]bool{
 		"tls-cert": o.TLSCert != "", "tls-key": o.TLSKey != "", "tls-client-ca": o.TLSClientCA != "",
 		"auth-file": o.AuthFile != "", "behind-tls-proxy": o.BehindTLSProxy,
@@ -127,6 +126,15 @@ func (o *Options) checkSecurity() error {
 		if set[rule.option] && !set[rule.requires] {
 			return fmt.Errorf("%s: requires --%s; see docs/guides/secure.md", rule.option, rule.requires)
 		}
+	}
+	return nil
+}
+
+// checkSecurity also requires both encryption and authentication on a non-loopback API address,
+// unless --insecure is set (A1).
+func (o *Options) checkSecurity() error {
+	if err := o.CheckComplete(); err != nil {
+		return err
 	}
 	if err := cmp.Or(o.checkProtected("listen", o.Listen), o.checkProtected("inbox-listen", o.InboxListen)); err != nil || o.HTTPOff() {
 		return err
