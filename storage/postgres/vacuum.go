@@ -253,6 +253,7 @@ func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Se
 
 // vacuumTable runs VACUUM outside a transaction. SKIP_LOCKED skips the table if another replica or
 // autovacuum is already vacuuming it. Truncation is disabled because it needs an exclusive lock.
+// Parallel workers need more shared memory than a container has by default.
 func (s *Store) vacuumTable(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, vacuumTimeout)
 	defer cancel()
@@ -261,6 +262,6 @@ func (s *Store) vacuumTable(ctx context.Context, name string) error {
 		return classify("vacuum", err, false)
 	}
 	defer conn.Release()
-	_, err = conn.Exec(ctx, "VACUUM (SKIP_LOCKED, TRUNCATE FALSE) "+pgx.Identifier{string(s.schema), name}.Sanitize(), pgx.QueryExecModeExec)
+	_, err = conn.Exec(ctx, "VACUUM (SKIP_LOCKED, TRUNCATE FALSE, PARALLEL 0) "+pgx.Identifier{string(s.schema), name}.Sanitize(), pgx.QueryExecModeExec)
 	return classify("vacuum", err, true)
 }
