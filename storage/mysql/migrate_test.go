@@ -169,7 +169,8 @@ func TestMigrate_TablesAreInnoDBAndComparedByBytes(t *testing.T) {
 		require.Equal(t, want, row["collation"], row["name"])
 	}
 	require.Empty(t, d.lines(t, `SELECT CONCAT(table_name, '.', column_name) FROM information_schema.columns
-		WHERE table_schema = ? AND table_name <> 'queuebox_version' AND collation_name <> ?`, d.name, want))
+		WHERE table_schema = ? AND table_name <> 'queuebox_version'
+		AND collation_name <> IF(column_name = 'attempt_history', 'utf8mb4_bin', ?)`, d.name, want))
 }
 
 func TestMigrate_ErrorsOmitCredentials(t *testing.T) {

@@ -4,6 +4,9 @@
 -- and does not ignore trailing spaces. "utc" becomes a clock expression that ignores the session
 -- time zone. ROW_FORMAT is explicit because older formats cannot index 255 characters. DDL is not
 -- transactional, so every statement is safe to rerun after an interrupted migration.
+--
+-- Most JSON functions return utf8mb4_bin, which MySQL 9 refuses to mix with another binary
+-- collation. Values that share an expression with their results therefore name that collation.
 
 -- +goose Up
 CREATE TABLE IF NOT EXISTS queue (
@@ -175,7 +178,7 @@ CREATE TABLE IF NOT EXISTS message (
     -- storage.Flow as JSON, or NULL if it is zero.
     flow              TEXT,
     -- The last 10 failed attempts as a JSON array, or NULL if none has failed.
-    attempt_history   MEDIUMTEXT,
+    attempt_history   MEDIUMTEXT COLLATE utf8mb4_bin,
     progress          VARCHAR(256),
     -- checkpoint_sequence orders the saves of the claim whose token is checkpoint_claim (CP2).
     checkpoint_claim  BINARY(16),
@@ -222,7 +225,7 @@ CREATE TABLE IF NOT EXISTS completed (
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     flow             TEXT,
-    attempt_history  MEDIUMTEXT,
+    attempt_history  MEDIUMTEXT COLLATE utf8mb4_bin,
     progress         VARCHAR(256),
     result           LONGBLOB,
     -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
@@ -261,7 +264,7 @@ CREATE TABLE IF NOT EXISTS dead (
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     flow             TEXT,
-    attempt_history  MEDIUMTEXT,
+    attempt_history  MEDIUMTEXT COLLATE utf8mb4_bin,
     progress         VARCHAR(256),
     checkpoint_data  BLOB,
     payload          LONGBLOB NOT NULL,
@@ -825,7 +828,7 @@ BEGIN
         IF v_type = 'STRING' THEN
             -- MySQL's JSON_VALUE is NULL for more than 512 characters. Older releases of MariaDB
             -- lose characters outside the Basic Multilingual Plane in JSON_UNQUOTE.
-            SET v_value = COALESCE(JSON_VALUE(v_value, '$'), JSON_UNQUOTE(v_value));
+            SET v_value = COALESCE(JSON_VALUE(v_value, '$') COLLATE utf8mb4_bin, JSON_UNQUOTE(v_value));
         END IF;
         -- Drivers and JSON_OBJECT differ in the types that they give to values, so a number or an
         -- object may also be passed as a string, and a text as a number.
