@@ -16,11 +16,8 @@ SELECT CONCAT('column ', CONVERT(table_name USING utf8mb4), '.', CONVERT(column_
 FROM information_schema.columns WHERE table_schema = DATABASE()
 
 -- name: writable
--- Returns the read-only settings, and whether a commit has waited for seconds.
--- An account sees its own sessions without a privilege. Those may be queued behind another account's
--- commit, in a state that does not name the standby.
-SELECT @@global.read_only, @@global.innodb_read_only, EXISTS (SELECT 1 FROM information_schema.processlist
-    WHERE db = DATABASE() AND (state LIKE 'Waiting for semi-sync ACK%' AND time > 2 OR info = 'COMMIT' AND time > 10)) AS waits
+-- Returns the read-only settings, and the database in which to look for slow commits.
+SELECT @@global.read_only, @@global.innodb_read_only, DATABASE()
 
 -- name: standby_waits
 -- Returns a row if any session waits for a semisynchronous standby. It needs no privilege.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/mysql"
 	"github.com/queuebox/queuebox/storage/storagetest"
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
@@ -310,20 +312,24 @@ func (d *database) lockIdempotencyKey(t testing.TB, queueID int64, key string) f
 	})
 }
 
+func (d *database) sessions(t testing.TB) []testdb.MySQLSession {
+	t.Helper()
+	sessions, err := testdb.MySQLSessions(context.Background(), d.db, d.name)
+	require.NoError(t, err)
+	return sessions
+}
+
+func (d *database) sessionIDs(t testing.TB) []int64 {
+	t.Helper()
+	return core.Map(d.sessions(t), func(s testdb.MySQLSession) int64 { return s.ID })
+}
+
 // disconnect kills the store's database connections and waits for them to close.
 func (d *database) disconnect(t testing.TB) {
 	t.Helper()
 	ctx := context.Background()
-	others := func() (ids []int64) {
-		rows, err := d.db.QueryContext(ctx, "SELECT id FROM information_schema.processlist WHERE db = ?", d.name)
-		require.NoError(t, err)
-		defer func() { _ = rows.Close() }()
-		for rows.Next() {
-			var id int64
-			require.NoError(t, rows.Scan(&id))
-			ids = append(ids, id)
-		}
-		require.NoError(t, rows.Err())
+	others := func() []int64 {
+		ids := d.sessionIDs(t)
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		return slices.DeleteFunc(ids, func(id int64) bool { return slices.Contains(d.testConnIDs, id) })
@@ -347,7 +353,7 @@ func (d *database) waiting(t testing.TB) (n int) {
 	if value == "0" {
 		return 0
 	}
-	ids := d.lines(t, "SELECT id FROM information_schema.processlist WHERE db = ?", d.name)
+	ids := core.Map(d.sessionIDs(t), func(id int64) string { return strconv.FormatInt(id, 10) })
 	var kind, status string
 	require.NoError(t, d.db.QueryRowContext(ctx, "SHOW ENGINE INNODB STATUS").Scan(&kind, &name, &status))
 	for _, block := range strings.Split(status, "---TRANSACTION ")[1:] {

@@ -59,7 +59,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 // replicate from this one asynchronously, because a failover could then lose acknowledged writes.
 func checkReplication(ctx context.Context, d *doctor.Database) ([]storage.Finding, error) {
 	if rows, err := d.Query(ctx, checkSQL("writable")); err == nil {
-		if absent, _ := standbyAbsent(ctx, d.Query, rows[0]); absent {
+		if absent, _ := standbyAbsent(ctx, d.Query, rows[0][2]); absent {
 			return []storage.Finding{doctor.Fault(noAcknowledgement, startStandby)}, nil
 		}
 	}
@@ -68,7 +68,7 @@ func checkReplication(ctx context.Context, d *doctor.Database) ([]storage.Findin
 	if _, err := d.Query(ctx, "SHOW ENGINE INNODB MUTEX"); err != nil {
 		return nil, err
 	}
-	replicas, err := d.Query.Int(ctx, "SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")
+	replicas, err := countProcesses(ctx, d.Query, func(p process) bool { return strings.HasPrefix(p.command, "Binlog Dump") })
 	if err != nil || replicas == 0 {
 		return nil, err
 	}
@@ -87,9 +87,17 @@ func checkHeadroom(ctx context.Context, d *doctor.Database, maxConns int) ([]sto
 	if err != nil || len(used) == 0 {
 		return nil, cmp.Or(err, sql.ErrNoRows)
 	}
-	return d.Headroom("SELECT 'max_connections', @@max_connections, "+used[0][1]+`
-		UNION ALL SELECT 'max_user_connections', @@max_user_connections, COUNT(*) FROM information_schema.processlist
-		WHERE user = SUBSTRING_INDEX(CURRENT_USER(), '@', 1) HAVING @@max_user_connections > 0`, maxConns).Run(ctx)
+	account, err := d.Query(ctx, "SELECT SUBSTRING_INDEX(CURRENT_USER(), '@', 1)")
+	if err != nil {
+		return nil, err
+	}
+	own, err := countProcesses(ctx, d.Query, func(p process) bool { return p.user == account[0][0] })
+	if err != nil {
+		return nil, err
+	}
+	limits := fmt.Sprintf(`SELECT 'max_connections', @@max_connections, %s
+		UNION ALL SELECT 'max_user_connections', @@max_user_connections, %d FROM DUAL WHERE @@max_user_connections > 0`, used[0][1], own)
+	return d.Headroom(limits, maxConns).Run(ctx)
 }
 
 // checkGrants tests privileges by preparing statements without running them. It does not read the

@@ -104,17 +104,18 @@ func checkWritable(ctx context.Context, q sqlengine.Querier) error {
 	if server, innodb := rows[0][0], rows[0][1]; server != "0" && server != "OFF" || innodb != "0" {
 		return core.ReadOnly(fmt.Errorf("read_only is %s and innodb_read_only is %s", server, innodb))
 	}
-	if absent, err := standbyAbsent(ctx, query, rows[0]); !absent {
+	if absent, err := standbyAbsent(ctx, query, rows[0][2]); !absent {
 		return err
 	}
 	return &storage.CauseError{Err: storage.ErrNotConfirming, Cause: noAcknowledgement + "; " + startStandby}
 }
 
-// standbyAbsent reports whether the row of the "writable" statement shows a slow commit, and a
-// standby is its cause. A backup's lock or a slow disk also delays commits.
-func standbyAbsent(ctx context.Context, query core.Query, writable []string) (bool, error) {
-	if writable[2] != "1" {
-		return false, nil
+// standbyAbsent reports whether the database has a slow commit, and a standby is its cause. A
+// backup's lock or a slow disk also delays commits.
+func standbyAbsent(ctx context.Context, query core.Query, database string) (bool, error) {
+	slow, err := countProcesses(ctx, query, func(p process) bool { return p.database == database && p.commitsSlowly() })
+	if slow == 0 {
+		return false, err
 	}
 	waits, err := query(ctx, checkSQL("standby_waits"))
 	return len(waits) > 0, err

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"database/sql"
+	"fmt"
 	"net/url"
 	"path/filepath"
 	"testing"
@@ -147,7 +148,9 @@ var mysqlEngine = &Engine{
 	listTablesSQL: `SELECT table_name FROM information_schema.tables WHERE table_schema = database() AND table_type = 'BASE TABLE' ORDER BY table_name`,
 	killSessions: func(tb testing.TB, conn *sql.DB) {
 		tb.Helper()
-		killEach(tb, conn, `SELECT id FROM information_schema.processlist WHERE db = database() AND id <> connection_id()`)
+		for _, s := range mysqlSessions(tb, conn) {
+			_, _ = conn.ExecContext(tb.Context(), fmt.Sprintf("KILL %d", s.ID)) // the session may have ended
+		}
 	},
 }
 
@@ -176,13 +179,14 @@ var mssqlEngine = &Engine{
 
 var mongodbEngine = &Engine{Name: EngineMongoDB, Servers: 2, url: testdb.MongoDB}
 
-// killEach kills the sessions whose ids the query returns. It ignores errors because a session may
-// already have ended.
-func killEach(tb testing.TB, conn *sql.DB, sessions string) {
+// mysqlSessions returns the other sessions of conn's database.
+func mysqlSessions(tb testing.TB, conn *sql.DB) []testdb.MySQLSession {
 	tb.Helper()
-	for _, id := range Rows(tb, conn, sessions) {
-		_, _ = conn.ExecContext(tb.Context(), "KILL "+id)
+	sessions, err := testdb.MySQLSessions(tb.Context(), conn, Rows(tb, conn, "SELECT DATABASE()")[0])
+	if err != nil {
+		tb.Fatalf("list the sessions: %v", err)
 	}
+	return sessions
 }
 
 // NewDatabase creates an empty database for one test. It migrates the schema unless

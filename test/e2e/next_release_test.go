@@ -237,8 +237,12 @@ func killIndexBuild(t *testing.T, conn *sql.DB, ownerURL, binary string, load *u
 func watchIndexBuild(t *testing.T, conn *sql.DB, ownerURL, binary string) {
 	t.Helper()
 	building := func() bool {
-		return len(Rows(t, conn, `SELECT 1 FROM information_schema.processlist
-			WHERE db = DATABASE() AND info LIKE 'CREATE INDEX%' AND state = 'altering table'`)) > 0
+		for _, s := range mysqlSessions(t, conn) {
+			if strings.HasPrefix(s.Statement, "CREATE INDEX") && s.State == "altering table" {
+				return true
+			}
+		}
+		return false
 	}
 	for range 20 {
 		m := startMigration(t, binary, ownerURL)

@@ -1,6 +1,7 @@
 package testdb
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
@@ -32,12 +33,12 @@ func MySQL(t testing.TB) string {
 // dropMySQL drops a database after killing its sessions, which may still hold locks.
 func dropMySQL(ctx context.Context, conn *sql.Conn, name string) error {
 	for {
-		ids, err := sessionsOf(ctx, conn, name)
+		sessions, err := MySQLSessions(ctx, conn, name)
 		if err != nil {
 			return err
 		}
-		for _, id := range ids {
-			_, _ = conn.ExecContext(ctx, fmt.Sprintf("KILL %d", id)) // the session may already have ended
+		for _, s := range sessions {
+			_, _ = conn.ExecContext(ctx, fmt.Sprintf("KILL %d", s.ID)) // the session may already have ended
 		}
 		// A session that connected after the kills could block DROP DATABASE. Use a short lock
 		// timeout, so that the loop soon repeats and kills that session too.
@@ -50,20 +51,48 @@ func dropMySQL(ctx context.Context, conn *sql.Conn, name string) error {
 	}
 }
 
-func sessionsOf(ctx context.Context, conn *sql.Conn, name string) (ids []int64, err error) {
-	rows, err := conn.QueryContext(ctx, "SELECT id FROM information_schema.processlist WHERE db = ?", name)
+// MySQLSession is a row of SHOW PROCESSLIST.
+type MySQLSession struct {
+	ID               int64
+	State, Statement string
+}
+
+// Querier is a *sql.DB or a *sql.Conn.
+type Querier interface {
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+}
+
+// MySQLSessions returns the other sessions that use a database. On MySQL 9, a query of
+// information_schema.processlist fails while any running statement contains binary data.
+func MySQLSessions(ctx context.Context, db Querier, name string) (sessions []MySQLSession, err error) {
+	const query = "SHOW PROCESSLIST /* testdb */"
+	rows, err := db.QueryContext(ctx, query)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = rows.Close() }()
+	columns, err := rows.Columns()
+	if err != nil {
+		return nil, err
+	}
+	var (
+		id                         int64
+		database, state, statement sql.NullString
+	)
+	wanted := map[string]any{"Id": &id, "db": &database, "State": &state, "Info": &statement}
+	dest := make([]any, len(columns))
+	for i, column := range columns {
+		dest[i] = cmp.Or[any](wanted[column], new(any))
+	}
 	for rows.Next() {
-		var id int64
-		if err := rows.Scan(&id); err != nil {
+		if err := rows.Scan(dest...); err != nil {
 			return nil, err
 		}
-		ids = append(ids, id)
+		if database.String == name && statement.String != query {
+			sessions = append(sessions, MySQLSession{id, state.String, statement.String})
+		}
 	}
-	return ids, rows.Err()
+	return sessions, rows.Err()
 }
 
 // MySQLConfig converts mysql://user:password@host:port/database to a driver configuration. It
