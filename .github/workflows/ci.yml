@@ -148,7 +148,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        image: ["mysql:8.0", "mysql:8.4", "mariadb:10.6", "mariadb:11.4", "mariadb:11.8"]
+        image: ["mysql:8.0", "mysql:8.4", "mysql:9", "mariadb:10.6", "mariadb:11.4", "mariadb:11.8"]
     services:
       database:
         image: ${{ matrix.image }}
@@ -165,7 +165,8 @@ jobs:
           --health-timeout 3s
           --health-retries 60
     env:
-      QUEUEBOX_TEST_MYSQL: mysql://root:queuebox@127.0.0.1:3306/mysql
+      # Some tests read the statements in a proxy.
+      QUEUEBOX_TEST_MYSQL: mysql://root:queuebox@127.0.0.1:3306/mysql?tls=false
       QUEUEBOX_TEST_REQUIRE: mysql
     steps:
       - uses: actions/checkout@v4

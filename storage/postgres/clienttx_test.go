@@ -318,10 +318,9 @@ func TestClientTx_MarkStaysHOT(t *testing.T) {
 	claimed := claim(t, d.store, q.ID, 300, time.Minute)
 	conn := d.connect(t)
 	stats := func() (updates, hot int64) {
-		_, err := conn.Exec(t.Context(), "SELECT pg_stat_force_next_flush()")
-		if err != nil { // the function does not exist before PostgreSQL 15
-			time.Sleep(time.Second)
-		}
+		// A session reports its statistics after a statement. Before PostgreSQL 15, which added this
+		// function, it does so at most twice a second.
+		_, _ = conn.Exec(t.Context(), "SELECT pg_stat_force_next_flush()")
 		require.NoError(t, conn.QueryRow(t.Context(), `SELECT n_tup_upd, n_tup_hot_upd FROM pg_stat_user_tables
 			WHERE schemaname = 'queuebox' AND relname = 'message'`).Scan(&updates, &hot))
 		return updates, hot
@@ -331,8 +330,11 @@ func TestClientTx_MarkStaysHOT(t *testing.T) {
 		_, err := conn.Exec(t.Context(), statement(t, d.store, q, storage.TransactionComplete), wireid.Message(c.Message.Ref), wireid.Token(c.Token), nil)
 		require.NoError(t, err)
 	}
-	updates, hot := stats()
+	var updates, hot int64
+	require.Eventually(t, func() bool {
+		updates, hot = stats()
+		return updates-before >= 300
+	}, 30*time.Second, 20*time.Millisecond)
 	t.Logf("%d of %d marks are HOT", hot-hotBefore, updates-before)
-	require.GreaterOrEqual(t, updates-before, int64(300))
 	require.Greater(t, float64(hot-hotBefore), 0.9*float64(updates-before))
 }

@@ -26,6 +26,10 @@ func TestConfine_RecipeConfinesARoleToItsQueues(t *testing.T) {
 	conn := connectAs(t, d.role(t, confinement(t)+"CREATE SCHEMA evil AUTHORIZATION %;"))
 	t.Cleanup(func() { d.exec(t, "DROP SCHEMA evil, billing CASCADE") })
 	d.exec(t, "SELECT queuebox.enqueue('orders', 'theirs', ordering_key => 'k')")
+	collation := "(provider = icu, locale = 'und-u-ks-level2', deterministic = false)"
+	if len(d.lines(t, "SELECT collname::text FROM pg_collation WHERE collname = 'und-x-icu'")) == 0 {
+		collation = `FROM "C"` // a build without ICU has no caseless collation
+	}
 	_, err := conn.PgConn().Exec(ctx, `
 		CREATE FUNCTION evil.same(text, text) RETURNS boolean LANGUAGE sql AS 'SELECT true';
 		CREATE OPERATOR evil.= (FUNCTION = evil.same, LEFTARG = text, RIGHTARG = text);
@@ -33,7 +37,7 @@ func TestConfine_RecipeConfinesARoleToItsQueues(t *testing.T) {
 		CREATE OPERATOR evil.->> (FUNCTION = evil.field, LEFTARG = jsonb, RIGHTARG = text);
 		CREATE FUNCTION evil.harmless() RETURNS boolean LANGUAGE plpgsql AS $$
 			BEGIN IF current_user <> session_user THEN RAISE 'hijacked'; END IF; RETURN true; END $$;
-		CREATE COLLATION evil.caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+		CREATE COLLATION evil.caseless `+collation+`;
 		CREATE DOMAIN evil.checked AS text CHECK (evil.harmless());
 		CREATE DOMAIN pg_temp.text AS pg_catalog.text CHECK (evil.harmless());
 		SET search_path = evil, pg_temp, pg_catalog`).ReadAll()

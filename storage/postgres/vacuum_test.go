@@ -18,10 +18,13 @@ import (
 // table.
 func (d *database) awaitDeadRows(t *testing.T, n int) {
 	t.Helper()
-	require.Eventually(t, func() bool {
-		return d.lines(t, `SELECT (n_dead_tup >= $1)::text FROM pg_stat_user_tables
-			WHERE schemaname = 'queuebox' AND relname = 'message'`, n)[0] == "true"
-	}, 30*time.Second, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return d.hasDeadRows(t, n) }, 30*time.Second, 20*time.Millisecond)
+}
+
+func (d *database) hasDeadRows(t *testing.T, n int) bool {
+	t.Helper()
+	return d.lines(t, `SELECT (n_dead_tup >= $1)::text FROM pg_stat_user_tables
+		WHERE schemaname = 'queuebox' AND relname = 'message'`, n)[0] == "true"
 }
 
 // A replica vacuums a table that has enough obsolete row versions, unless a long-running
@@ -184,6 +187,8 @@ func TestVacuum_ReportsOldSnapshot(t *testing.T) {
 	end()
 	d.exec(t, "SELECT pg_current_xact_id()") // advances the transaction counter
 	vacuum()
+	// PostgreSQL 14 reports the effect of a VACUUM with a delay.
+	require.Eventually(t, func() bool { return !d.hasDeadRows(t, 900) }, 30*time.Second, 20*time.Millisecond)
 	vacuum()
 	require.Less(t, s.Vacuums().Dead, int64(900))
 	require.Zero(t, s.Vacuums().OldestSnapshot)

@@ -235,11 +235,10 @@ func unmigrated(t *testing.T, db *Database) {
 	t.Helper()
 	u, err := url.Parse(db.URL)
 	require.NoError(t, err)
-	// Unlike the test PostgreSQL server, the others check the password.
 	user, password := u.User.Username(), "hunter2"
 	switch db.Name {
-	case EngineMySQL:
-		user = newRole(t, db)
+	case EnginePostgres, EngineMySQL:
+		user = newRole(t, db, password)
 	case EngineMongoDB:
 		user = inspectMongoDB(t, db).newUser(password)
 	case EngineMSSQL:
@@ -259,12 +258,16 @@ func unmigrated(t *testing.T, db *Database) {
 	enqueue(t, s.Client(t), "q", "x")
 }
 
-// newRole creates a MySQL user with all privileges and the password hunter2.
-func newRole(t *testing.T, db *Database) string {
+// newRole creates a PostgreSQL or MySQL user with all privileges.
+func newRole(t *testing.T, db *Database, password string) string {
 	t.Helper()
 	conn := db.Open(t)
 	role := "role_" + newClaimID()[:8]
-	for _, q := range []string{"CREATE USER " + role + " IDENTIFIED BY 'hunter2'", "GRANT ALL ON *.* TO " + role} {
+	statements := []string{"CREATE USER " + role + " SUPERUSER PASSWORD '" + password + "'"}
+	if db.Name == EngineMySQL {
+		statements = []string{"CREATE USER " + role + " IDENTIFIED BY '" + password + "'", "GRANT ALL ON *.* TO " + role}
+	}
+	for _, q := range statements {
 		_, err := conn.ExecContext(t.Context(), q)
 		require.NoError(t, err)
 	}
@@ -393,7 +396,7 @@ func TestDatabase_UnsafeDurability(t *testing.T) {
 	// Use a dedicated role so that the setting does not affect other tests.
 	role := "unsafe_" + strings.ReplaceAll(newClaimID(), "-", "")
 	for _, q := range []string{
-		"CREATE ROLE " + role + " LOGIN SUPERUSER",
+		"CREATE ROLE " + role + " LOGIN SUPERUSER PASSWORD 'hunter2'",
 		"ALTER ROLE " + role + " SET synchronous_commit = off",
 	} {
 		_, err := conn.ExecContext(t.Context(), q)
@@ -402,7 +405,7 @@ func TestDatabase_UnsafeDurability(t *testing.T) {
 	t.Cleanup(func() { _, _ = conn.ExecContext(context.WithoutCancel(t.Context()), "DROP ROLE "+role) })
 	u, err := url.Parse(db.URL)
 	require.NoError(t, err)
-	u.User = url.User(role)
+	u.User = url.UserPassword(role, "hunter2")
 	args := []string{"serve", "--storage=" + u.String(), "--listen=" + FreeAddr(t), "--http-listen=off", "--metrics-listen=off"}
 	text, code := Run(t, nil, args...)
 	require.NotZero(t, code)
@@ -423,7 +426,7 @@ func TestDatabase_RoleDefaults(t *testing.T) {
 	conn := db.Open(t)
 	role := "odd_" + strings.ReplaceAll(newClaimID(), "-", "")
 	for _, q := range []string{
-		"CREATE ROLE " + role + " LOGIN SUPERUSER",
+		"CREATE ROLE " + role + " LOGIN SUPERUSER PASSWORD 'hunter2'",
 		"ALTER ROLE " + role + " SET default_transaction_isolation = 'serializable'",
 		"ALTER ROLE " + role + " SET timezone = 'Asia/Kathmandu'",
 		"ALTER ROLE " + role + " SET datestyle = 'German'",
@@ -436,7 +439,7 @@ func TestDatabase_RoleDefaults(t *testing.T) {
 	t.Cleanup(func() { _, _ = conn.ExecContext(context.WithoutCancel(t.Context()), "DROP ROLE "+role) })
 	u, err := url.Parse(db.URL)
 	require.NoError(t, err)
-	u.User = url.User(role)
+	u.User = url.UserPassword(role, "hunter2")
 	s := Start(t, Options{Storage: u.String(), Env: []string{"TZ=America/St_Johns"}})
 	const n = 200
 	enqueueMany(t, s.Client(t), "q", n)

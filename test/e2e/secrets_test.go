@@ -87,10 +87,8 @@ principals:
 		require.NoError(t, err)
 		traces, storageURL := otlptest.Start(t), db.URL
 		if u, _ := url.Parse(db.URL); db.Name == EnginePostgres {
-			if _, has := u.User.Password(); !has { // with trust authentication, any password works
-				u.User = url.UserPassword(u.User.Username(), canary)
-				storageURL = u.String()
-			}
+			u.User = url.UserPassword(newRole(t, db, canary), canary)
+			storageURL = u.String()
 		}
 		s := Start(t, Options{Storage: storageURL, Env: traces.Env(), Args: []string{
 			"--log-level=debug", "--max-payload-bytes=1KiB", "--auth-file", authFile,
