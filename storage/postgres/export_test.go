@@ -126,3 +126,8 @@ func (s *Store) ClaimTogether(ctx context.Context, params ...storage.ClaimParams
 	}
 	return out, err
 }
+
+// Query runs a statement as the checks do.
+func (s *Store) Query(ctx context.Context, text string) ([][]string, error) {
+	return s.query(ctx, text)
+}

@@ -89,6 +89,20 @@ func TestRetry_Failures(t *testing.T) {
 	d.exec(t, "DROP TRIGGER broken ON queuebox.message")
 }
 
+// Rules: D8
+func TestRetry_DiscardsTheRowsOfAFailedAttempt(t *testing.T) {
+	d := newDatabase(t, false)
+	d.exec(t, `CREATE SEQUENCE public.calls;
+		CREATE FUNCTION public.fail_second_call() RETURNS bigint LANGUAGE plpgsql AS $$
+		BEGIN
+			IF nextval('public.calls') = 2 THEN RAISE EXCEPTION 'on purpose' USING ERRCODE = '40001'; END IF;
+			RETURN currval('public.calls');
+		END $$`)
+	rows, err := d.store.(*postgres.Store).Query(t.Context(), "SELECT public.fail_second_call() FROM generate_series(1, 2)")
+	require.NoError(t, err)
+	require.Equal(t, [][]string{{"3"}, {"4"}}, rows)
+}
+
 // When a call's context ends during a lock wait, its statement is canceled and has no later
 // effect.
 func TestRetry_CancelledCallHasNoEffect(t *testing.T) {

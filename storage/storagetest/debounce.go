@@ -24,6 +24,7 @@ func debounceTests() []testCase {
 		{name: "DB1_copy_replaces_nothing", clocks: settable, run: debounceCopy},
 		{name: "DB1_copy_does_not_hide_a_version_of_its_request", clocks: settable, run: debounceCopyAfterVersion},
 		{name: "DB2_max_delay_caps_the_postponement", clocks: settable, run: debounceMaxDelay},
+		{name: "DB2_without_max_delay_the_delay_applies", clocks: settable, run: debounceNoMaxDelay},
 		{name: "DB2_ready_replacement_keeps_its_place", clocks: settable, run: debouncePlace},
 		{name: "DB2_G2_member_keeps_its_place", clocks: settable, run: debounceMemberPlace},
 		{name: "DB2_delivery_ends_the_window", clocks: settable, run: debounceFailingHandler},
@@ -420,6 +421,17 @@ func debounceMaxDelay(t *testing.T, e *env) {
 		e.advance(t, time.Second)
 		e.complete(t, e.claimExactly(t, last)[0])
 	}
+}
+
+func debounceNoMaxDelay(t *testing.T, e *env) {
+	var last storage.Ref
+	for range 2 {
+		last = e.enqueueOne(t, replacing(0), delay(5*time.Second))
+		e.advance(t, 4*time.Second)
+		e.requireEmptyClaim(t)
+	}
+	e.advance(t, time.Second)
+	e.claimExactly(t, last)
 }
 
 func debouncePlace(t *testing.T, e *env) {

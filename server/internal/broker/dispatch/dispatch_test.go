@@ -424,6 +424,21 @@ func TestDispatch_TooManyWaiters(t *testing.T) {
 	})
 }
 
+func TestDispatch_ClaimThatCannotShareAScanDoesNotOutlastItsWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := start(t, newFake())
+		polling := begin(t.Context(), d, request(20*time.Second))
+		synctest.Wait()
+		bounded := request(0)
+		bounded.ClaimID = storage.ClaimID{}
+		bounded.MaxPayloadBytes = 100
+		began := time.Now()
+		require.NoError(t, (<-begin(t.Context(), d, bounded)).err)
+		require.Zero(t, time.Since(began))
+		require.NoError(t, (<-polling).err)
+	})
+}
+
 func TestDispatch_MaxBytesRunsAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
