@@ -3,6 +3,8 @@
 // Create a Server with [New]. Then call [Server.Serve] to accept gRPC connections, or [Server.Run]
 // to run without a listener. In both cases [Server.Client] returns an in-process Go client.
 // [Server.ServeListeners] can also serve the HTTP/JSON API.
+//
+// The RPCs are in internal/grpcapi, and their logic is in internal/broker.
 package server
 
 import (

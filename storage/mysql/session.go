@@ -22,7 +22,7 @@ import (
 // settings are:
 //   - sql_mode makes the server reject values that do not fit, instead of truncating them.
 //   - auto_increment_* makes the ids of a multi-row INSERT consecutive.
-//   - default_storage_engine makes versionTable crash-safe. The migration library creates that
+//   - default_storage_engine makes schema.VersionTable crash-safe. schema.Plan creates that
 //     table without naming an engine.
 //   - The statement time limits are off because callers use context deadlines instead.
 //   - wait_timeout and idle_transaction_timeout make the server close an idle session, which

@@ -161,8 +161,8 @@ func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return storage.SettleResult(c.out), nil
 }
 
-// settleGroups settles two groups of items in concurrent transactions: those without an ordering
-// key (unkeyed) and those with one (keyed). If one transaction commits and the other rolls back,
+// settleGroups settles two groups of items in concurrent transactions: those that are [Keyed] and
+// those that are not. If one transaction commits and the other rolls back,
 // settleGroups returns nil and leaves the rolled-back items without a status.
 func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
 	var errs [2]error
