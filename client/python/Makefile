@@ -15,7 +15,7 @@ export PYTHONPATH := $(CURDIR)/src
 # The tests start many interpreters, which are slow without cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: check test test-driver generate stubs $(DJANGO)
+.PHONY: check test test-newest test-oldest test-driver generate stubs $(DJANGO)
 
 check: .venv/newest/installed stubs
 	diff -ru -x __init__.py -x __pycache__ src/queuebox/v1 .venv/stubs/queuebox/v1 || \
@@ -27,9 +27,10 @@ check: .venv/newest/installed stubs
 	$(NEWEST)/mypy src tests/static_types.py $(PROGRAMS)
 
 # Set QUEUEBOX_TEST_SERVER_BIN, or run make build in the repository root first.
-test: .venv/newest/installed .venv/oldest/installed $(DJANGO)
-	$(NEWEST)/pytest --ignore=tests/test_django.py
-	$(OLDEST)/pytest --ignore=tests/test_django.py
+test: test-newest test-oldest $(DJANGO)
+
+test-newest test-oldest: test-%: .venv/%/installed
+	.venv/$*/bin/pytest --ignore=tests/test_django.py
 
 # TestDriverTransaction in test/sdk runs this target with a new database.
 test-driver: .venv/newest/installed
