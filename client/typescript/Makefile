@@ -5,7 +5,9 @@ BIN := node_modules/.bin
 TOOLS := node_modules/.package-lock.json
 DRIVER := ../../test/sdk/drivers/typescript/driver.ts
 BUF := ../../scripts/buf
-TEST := node --enable-source-maps --test --test-concurrency=2 --test-reporter=spec --test-timeout=300000
+# The oldest supported Node.js lacks these options.
+LIMITS := $(shell node --help | grep -q -e --test-timeout && echo --test-concurrency=2 --test-timeout=300000)
+TEST := node --enable-source-maps --test --test-reporter=spec $(LIMITS)
 OLDEST = $(shell node -p 'p = require("./package.json"); Object.entries({ ...p.dependencies, \
 	...p.peerDependencies }).map(([name, range]) => name + range.replace("^", "@")).join(" ")')
 
@@ -62,7 +64,7 @@ test-orm-%: build .build/orm-%/node_modules/.package-lock.json
 	cp test/orm/orm.test.ts test/support.ts .build/orm-$*
 	$(BIN)/tsc --strict --skipLibCheck --module nodenext --target es2022 --types node \
 		.build/orm-$*/orm.test.ts
-	node --test --test-reporter=spec --test-timeout=300000 .build/orm-$*/orm.test.js
+	node --test --test-reporter=spec $(LIMITS) .build/orm-$*/orm.test.js
 
 # Without a package.json of their own, the tests can import this package by name.
 .PRECIOUS: .build/orm-%/node_modules/.package-lock.json

@@ -8,7 +8,16 @@ import { inspect } from "node:util";
 import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
 import { Worker } from "@queuebox/client";
 import { createTracer } from "@queuebox/client/otel";
-import { aborted, connect, directory, hang, node, serverBinary, startServer } from "./support.js";
+import {
+  aborted,
+  cleanUp,
+  connect,
+  directory,
+  hang,
+  node,
+  serverBinary,
+  startServer,
+} from "./support.js";
 
 const address = await startServer();
 
@@ -232,3 +241,5 @@ test("a declaration that cannot reach the server does not keep the process alive
     console.log("stored");`;
   assert.equal(await node(["--input-type=module", "--eval", script]), "stored\n");
 });
+
+test("clean up", cleanUp);

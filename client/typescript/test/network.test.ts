@@ -14,7 +14,7 @@ import { Connection } from "../src/connection.js";
 import { ProducerService } from "../src/gen/queuebox/v1/producer_service_pb.js";
 import { SettleOutcome, WorkerService } from "../src/gen/queuebox/v1/worker_service_pb.js";
 import { Heartbeat } from "../src/thread/heartbeat.js";
-import { cleanups, connect, node, startServer } from "./support.js";
+import { cleanUp, cleanups, connect, node, startServer } from "./support.js";
 
 const port = Number((await startServer()).split(":")[1]);
 
@@ -192,3 +192,5 @@ test("a claim stays held if a repeated settlement is rejected", async () => {
   await assert.rejects(claim.complete(), { code: "INVALID_ARGUMENT" });
   assert.equal(await claim.retry("invalid result"), "RETRIED");
 });
+
+test("clean up", cleanUp);

@@ -3,7 +3,7 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { rootCertificates } from "node:tls";
 import { build } from "esbuild";
-import { createDatabase, directory, needs, node, startServer } from "./support.js";
+import { cleanUp, createDatabase, directory, needs, node, startServer } from "./support.js";
 
 const env = { QUEUEBOX_SERVER: await startServer() };
 const evaluate = (source: string) => node(["--input-type=module", "--eval", source], env);
@@ -104,3 +104,5 @@ test("the README examples print what their comments say", needs("postgres"), asy
     .split("\n");
   assert.deepEqual(new Set(lines), new Set(readme.match(/(?<=\/\/ prints ).*/g)));
 });
+
+test("clean up", cleanUp);

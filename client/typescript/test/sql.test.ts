@@ -11,6 +11,7 @@ import {
   enqueueInTransaction,
 } from "@queuebox/client/sql";
 import {
+  cleanUp,
   connect,
   connectDatabase,
   createDatabase,
@@ -391,3 +392,5 @@ for (const engine of ["postgres", "mysql"] as const) {
     }
   });
 }
+
+test("clean up", cleanUp);

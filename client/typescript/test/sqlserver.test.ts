@@ -5,7 +5,7 @@ import { mock, test } from "node:test";
 import { bytes } from "@queuebox/client";
 import { completeInTransaction, enqueueInTransaction, fromMssql } from "@queuebox/client/sql";
 import mssql from "mssql";
-import { connect, hang, startServer } from "./support.js";
+import { cleanUp, connect, hang, startServer } from "./support.js";
 
 const address = await startServer();
 
@@ -137,3 +137,5 @@ test("only a lost claim rolls the transaction back", async () => {
   await assert.rejects(completeInTransaction(lost.tx, job!), { reason: "CLAIM_LOST" });
   assert.equal(lost.rollback.callCount(), 1);
 });
+
+test("clean up", cleanUp);

@@ -25,9 +25,12 @@ export const needs = (engine: Engine) => ({
 
 /** Functions that run in reverse order after the last test of the file. */
 export const cleanups: (() => unknown)[] = [() => rmSync(directory, { recursive: true })];
-after(async () => {
-  for (const cleanup of cleanups.reverse()) await cleanup();
-});
+after(cleanUp);
+
+/** Make it a file's last test: early Node.js 20 runs `after` only once the servers have stopped. */
+export async function cleanUp(): Promise<void> {
+  for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
+}
 
 /** Starts a server and returns its address. */
 export function startServer(
