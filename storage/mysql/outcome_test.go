@@ -185,24 +185,25 @@ func TestOutcome_CancelledCallHasNoEffect(t *testing.T) {
 }
 
 // failInserts makes the next n message inserts fail with the given error number. It counts the
-// inserts in a MyISAM table, so that a rollback does not undo the count.
+// inserts with AUTO_INCREMENT, so that a rollback does not undo the count.
 func (d *database) failInserts(t *testing.T, number, n int) {
 	t.Helper()
-	d.exec(t, "CREATE TABLE IF NOT EXISTS broken_tries (n INT NOT NULL) ENGINE=MyISAM")
-	d.exec(t, "DELETE FROM broken_tries")
-	d.exec(t, "INSERT INTO broken_tries VALUES (0)")
+	d.exec(t, "CREATE TABLE IF NOT EXISTS broken_tries (n INT AUTO_INCREMENT PRIMARY KEY)")
+	d.exec(t, "TRUNCATE TABLE broken_tries")
 	d.exec(t, "DROP TRIGGER IF EXISTS broken")
 	d.exec(t, fmt.Sprintf(`CREATE TRIGGER broken BEFORE INSERT ON message FOR EACH ROW BEGIN
-		UPDATE broken_tries SET n = n + 1;
-		IF (SELECT n FROM broken_tries) <= %d THEN
+		INSERT INTO broken_tries VALUES (NULL);
+		IF LAST_INSERT_ID() <= %d THEN
 			SIGNAL SQLSTATE '45000' SET MYSQL_ERRNO = %d, MESSAGE_TEXT = 'on purpose';
 		END IF;
 		END`, n, number))
 }
 
+// tries returns the number of inserts since failInserts. It counts as one itself.
 func (d *database) tries(t *testing.T) int {
 	t.Helper()
-	n, err := strconv.Atoi(d.lines(t, "SELECT n FROM broken_tries")[0])
+	d.exec(t, "INSERT INTO broken_tries VALUES (NULL)")
+	n, err := strconv.Atoi(d.lines(t, "SELECT MAX(n) - 1 FROM broken_tries")[0])
 	require.NoError(t, err)
 	return n
 }
