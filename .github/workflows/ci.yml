@@ -79,6 +79,48 @@ jobs:
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run test SUITE=${{ matrix.suite }}
 
+  # The SDKs' own tests on the oldest and the newest supported runtimes.
+  runtimes:
+    name: ${{ matrix.end }} runtimes
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {end: oldest, go: "1.24", python: "3.10", node: "20.4", java: "17"}
+          - {end: newest, go: stable, python: "3.x", node: latest, java: "25"}
+    env:
+      QUEUEBOX_TEST_SERVER_BIN: ${{ github.workspace }}/bin/queuebox-server
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+      - run: make build
+      - run: sudo apt-get update && sudo apt-get install -y postgresql mariadb-server
+      - uses: actions/setup-go@v5
+        with:
+          go-version: ${{ matrix.go }}
+          cache: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - uses: actions/setup-node@v4
+        with:
+          node-version: ${{ matrix.node }}
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: ${{ matrix.java }}
+      - run: GOTOOLCHAIN=local go -C client/go test ./...
+      - if: ${{ !cancelled() }}
+        run: scripts/with-postgres scripts/with-mariadb make -C client/python test-${{ matrix.end }}
+      - if: ${{ !cancelled() }}
+        run: scripts/with-postgres scripts/with-mariadb make -C client/typescript test-newest
+      - if: ${{ !cancelled() }}
+        run: scripts/with-postgres scripts/with-mariadb make -C client/java test
+
   # What a new contributor runs: no root, no database server, no C compiler.
   macos:
     runs-on: macos-15

@@ -90,12 +90,12 @@ func TestTable_EverySuiteHasAJobAndIsDocumented(t *testing.T) {
 	t.Chdir("../..")
 	var workflow struct {
 		Jobs map[string]struct {
-			Strategy struct{ Matrix map[string][]string }
+			Strategy struct{ Matrix struct{ Suite []string } }
 		}
 	}
 	require.NoError(t, yaml.Unmarshal([]byte(read(t, ".github/workflows/ci.yml")), &workflow))
 	all := names(group(t, groupAll))
-	jobs := workflow.Jobs["ci"].Strategy.Matrix["suite"]
+	jobs := workflow.Jobs["ci"].Strategy.Matrix.Suite
 	require.ElementsMatch(t, all, append(jobs, sqlServerBranches))
 	page := read(t, "docs/internals/testing.md")
 	for _, name := range all {
