@@ -92,7 +92,7 @@ from queuebox import Client, QueueSettings
 
 def enqueue(name):
     queue = client.queue(name, settings=QueueSettings(max_attempts=3))
-    queue.enqueue_in(sqlite3.connect(os.environ["DATABASE"], 60, isolation_level=None), 1)
+    queue.enqueue_in(sqlite3.connect(os.environ["DATABASE"], timeout=60, isolation_level=None), 1)
     return queue
 
 client = Client(timeout=60)
