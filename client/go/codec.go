@@ -37,8 +37,10 @@ func (JSONCodec) Marshal(v any) ([]byte, error) {
 	encoder := json.NewEncoder(&b)
 	encoder.SetEscapeHTML(false)
 	err := encoder.Encode(v)
-	// encoding/json reports no path, and turns the other losses into one of these two texts.
-	if err != nil || bytes.Contains(b.Bytes(), []byte(`\ufffd`)) || bytes.Contains(b.Bytes(), []byte("{}")) {
+	// encoding/json reports no path, and turns the other losses into an empty object or the
+	// replacement character, which it escapes before Go 1.27.
+	replaced := bytes.Contains(b.Bytes(), []byte(`\ufffd`)) || bytes.Contains(b.Bytes(), []byte("\ufffd"))
+	if err != nil || replaced || bytes.Contains(b.Bytes(), []byte("{}")) {
 		err = cmp.Or(jsoncheck.Encodable(v), err)
 	}
 	return bytes.TrimSuffix(b.Bytes(), []byte("\n")), err
