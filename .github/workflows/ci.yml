@@ -177,6 +177,11 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Install the server's version of pg_dump, which refuses a newer server
+        run: |
+          micromamba create -q -y -p "$RUNNER_TEMP/postgres" -c conda-forge postgresql=${{ matrix.version }}
+          echo "$RUNNER_TEMP/postgres/bin" >>"$GITHUB_PATH"
       # One package at a time, because the backend's tests observe the whole server.
       - run: scripts/test postgres -race -p=1 ./storage/postgres/... ./storage/backends ./test/client/... ./test/e2e ./test/stress
         env:
