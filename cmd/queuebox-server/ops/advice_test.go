@@ -329,8 +329,9 @@ func TestAdvice_RepairsTheIncidentAndNothingElse(t *testing.T) {
 }
 
 func TestAdvice_EveryRepairCommandHasAnIncident(t *testing.T) {
-	// These commands repair no queue. Other tests run migrate, and enqueue is part of an example.
-	others := regexp.MustCompile(`^(\w+ list|messages (get|count|errors)|batch get|explain|groups$|doctor|migrate|enqueue)\b`)
+	// These commands repair no queue. Other tests run migrate and token revoke, and enqueue is part
+	// of an example.
+	others := regexp.MustCompile(`^(\w+ list|messages (get|count|errors)|batch get|explain|groups$|doctor|migrate|token revoke|enqueue)\b`)
 	var explained, documented []string
 	for _, in := range slices.Concat(messageIncidents(), queueIncidents()) {
 		explained = append(explained, in.explained)

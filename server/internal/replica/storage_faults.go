@@ -40,16 +40,16 @@ func (w *failureWatch) observe(ctx context.Context, err error) {
 		w.succeeded()
 	case errors.Is(err, storage.ErrDiskFull):
 		w.unwritable.Store(new(w.now()))
-		w.raise("Its disk is full. Add space or purge messages.")
+		w.failed("Its disk is full. Add space or purge messages.")
 	case errors.Is(err, storage.ErrReadOnly):
 		w.unwritable.Store(new(w.now()))
-		w.raise("It does not accept writes. Make it writable, or connect to the primary.")
+		w.failed("It does not accept writes. Make it writable, or connect to the primary.")
 	case errors.Is(ctx.Err(), context.Canceled): // the database is not at fault
 	case w.op == storeop.Claim && errors.Is(err, storage.ErrLocked):
 		// No success ends a claim's fault, so occasional contention on a busy queue would keep it up.
 	default:
 		if reason := api.AsError(err).Reason; reason == api.ReasonInternal || reason == api.ReasonStorageUnavailable {
-			w.raise("The replica's log has the error.")
+			w.failed("The replica's log has the error.")
 		}
 	}
 }
@@ -65,8 +65,8 @@ func (w *failureWatch) succeeded() {
 	w.faults.Clear(api.CauseStorageFailing, w.calls)
 }
 
-// raise takes a fixed text, because every tenant can read the fault.
-func (w *failureWatch) raise(advice string) {
+// failed raises the fault. The advice is a fixed text, because every tenant can read it.
+func (w *failureWatch) failed(advice string) {
 	w.faults.Raise(fault.Fault{
 		Cause:       api.CauseStorageFailing,
 		Subject:     w.calls,
