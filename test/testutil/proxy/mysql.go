@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"encoding/binary"
+	"strings"
 	"sync"
 )
 
@@ -58,7 +59,8 @@ func (m *mysql) command(kind byte, body []byte) string {
 	m.preparing, m.prepareResponse = "", nil
 	switch kind {
 	case comQuery:
-		return string(body)
+		// A client that has negotiated query attributes sends an empty set before the text.
+		return strings.TrimPrefix(string(body), "\x00\x01")
 	case comPrepare:
 		m.preparing = string(body)
 	case comExecute:

@@ -143,6 +143,7 @@ async def connect_database(autocommit: bool = False) -> Any:
         return await create_async_engine(url, poolclass=NullPool, isolation_level=level).connect()
     options["autocommit"] = autocommit
     if database["engine"] == "mysql":
+        options["ssl_disabled"] = True
         return __import__("pymysql").connect(**options, database=database["name"])
     psycopg = __import__("psycopg")
     kind = psycopg.AsyncConnection if ASYNC else psycopg
