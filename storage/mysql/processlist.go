@@ -21,6 +21,9 @@ type process struct {
 func countProcesses(ctx context.Context, query core.Query, match func(process) bool) (n int, err error) {
 	rows, err := query(ctx, "SHOW PROCESSLIST")
 	for _, row := range rows {
+		if len(row) < 8 {
+			continue // a proxy may answer with a list of its own
+		}
 		seconds, _ := strconv.Atoi(row[5]) // NULL for some system threads
 		p := process{
 			user:      row[1],
