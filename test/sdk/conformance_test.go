@@ -115,6 +115,7 @@ var scenarios = []struct {
 	{"Token", parallel, bearerToken, sendsNoCredential},
 	{"ClientCertificate", parallel, clientCertificate, sendsNoCredential},
 	{"ReplacedCertificates", parallel, replacedCertificates, readsCAFileOnce},
+	{"ExpiredCertificate", parallel, expiredCertificate, readsCertificateOnce},
 	{"UntrustedServer", parallel, untrustedServer, trustsAnyServer},
 	{"PermissionDenied", parallel, permissionDenied, hidesWorkerError},
 	{"Environment", parallel, environment, ignoresTokenFile},

@@ -255,12 +255,24 @@ func sendsNoCredential(*scenario) defect {
 
 func readsCAFileOnce(s *scenario) defect {
 	return defect{failure: "a replaced CA file is read", command: func(c obj) {
-		if c["ca_file"] != nil {
-			dir := s.t.TempDir()
-			s.must(nil, os.CopyFS(dir, os.DirFS(filepath.Dir(s.caFile))))
-			c["ca_file"] = filepath.Join(dir, filepath.Base(s.caFile))
-		}
+		s.useCopy(c, "ca_file")
 	}}
+}
+
+func readsCertificateOnce(s *scenario) defect {
+	return defect{failure: "a renewed certificate is used", command: func(c obj) {
+		s.useCopy(c, "cert_file")
+		s.useCopy(c, "key_file")
+	}}
+}
+
+// useCopy points a command's option to a copy of its file, which the scenario will not replace.
+func (s *scenario) useCopy(c obj, option string) {
+	if path, ok := c[option].(string); ok {
+		dir := s.t.TempDir()
+		s.must(nil, os.CopyFS(dir, os.DirFS(filepath.Dir(path))))
+		c[option] = filepath.Join(dir, filepath.Base(path))
+	}
 }
 
 func trustsAnyServer(s *scenario) defect {

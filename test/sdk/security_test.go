@@ -25,7 +25,7 @@ func (s *scenario) useSecureServer() (token string, client *testcert.Cert) {
 }
 
 // serveTLS starts a server that presents the given certificate and trusts the CA's file.
-func (s *scenario) serveTLS(ca, server *testcert.Cert) (token string) {
+func (s *scenario) serveTLS(ca, server *testcert.Cert, args ...string) (token string) {
 	authFile := filepath.Join(s.t.TempDir(), "auth.yaml")
 	require.NoError(s.t, os.WriteFile(authFile, fmt.Appendf(nil, `principals:
   harness: {grants: ['admin:*', 'producer:*'], certificates: [harness.test]}
@@ -35,8 +35,8 @@ func (s *scenario) serveTLS(ca, server *testcert.Cert) (token string) {
 	require.NoError(s.t, err)
 	config := ca.ClientConfig()
 	config.Certificates = []tls.Certificate{ca.Issue(s.t, "harness.test").Certificate}
-	s.useOwnServer([]string{"--auth-file", authFile, "--tls-cert", server.CertFile, "--tls-key", server.KeyFile, "--tls-client-ca", ca.CertFile},
-		grpc.WithTransportCredentials(credentials.NewTLS(config)))
+	args = append(args, "--auth-file", authFile, "--tls-cert", server.CertFile, "--tls-key", server.KeyFile, "--tls-client-ca", ca.CertFile)
+	s.useOwnServer(args, grpc.WithTransportCredentials(credentials.NewTLS(config)))
 	return token
 }
 
@@ -113,6 +113,33 @@ func replacedCertificates(s *scenario) {
 	s.until("the server's new client CAs", func() bool { return s.handshake(nextCA, renewed) == nil })
 	// As when a certificate expires, the server itself ends the old one's connections.
 	recovers("a replaced client certificate is read")
+}
+
+// expiredCertificate renews a client certificate in time, and lets the old one expire while the
+// producer is idle. Without keys, the producer cannot retry a request that it may have sent.
+func expiredCertificate(s *scenario) {
+	ca := testcert.NewCA(s.t)
+	s.serveTLS(ca, ca.Issue(s.t, "127.0.0.1"), "--max-connection-age="+leases(1).String())
+	producer := s.launch(s.variants[0])
+	expires := time.Now().Add(leases(5)).Truncate(time.Second)
+	cert := ca.IssueUntil(s.t, expires, "sdk.test")
+	producer.ok("connect", obj{
+		"address":       s.defect.wrap(s),
+		"deadline_ms":   leases(6).Milliseconds(),
+		"generate_keys": false,
+		"ca_file":       ca.CertFile,
+		"cert_file":     cert.CertFile,
+		"key_file":      cert.KeyFile,
+	})
+	failure := producer.call("enqueue", withData([]obj{})).Error
+	if time.Now().Before(expires) { // a driver may start slowly
+		s.Nil(failure, "the first certificate is used")
+	}
+
+	cert.Rotate(s.t, ca.Issue(s.t, "sdk.test"))
+	// Outlast both the connection and the certificate.
+	time.Sleep(max(leases(3), time.Until(expires)+time.Second))
+	s.Nil(producer.call("enqueue", withData([]obj{})).Error, "a renewed certificate is used")
 }
 
 // handshake connects to the server, with a client certificate unless client is nil.

@@ -7,7 +7,7 @@ import type {
 import type { Transport } from "@connectrpc/connect";
 import { backoff, sleep, within } from "./async.js";
 import { RetryBudget } from "./budget.js";
-import { readTls, readToken, tokenRule, type Config } from "./config.js";
+import { readToken, tokenRule, type Config } from "./config.js";
 import { clientClosed, errorText, QueueBoxError, statusOf, type Status } from "./errors.js";
 import { Session } from "./session.js";
 import { fromRpc, isTemporary } from "./status.js";
@@ -125,7 +125,7 @@ export class Connection {
     const headers = { "user-agent": userAgent, ...(token && { authorization: `Bearer ${token}` }) };
     if (this.#closed) throw new QueueBoxError(clientClosed);
 
-    const session = (this.#current ??= this.#newSession());
+    const session = (this.#current ??= new Session(this.config, this.#turn++));
     this.#sessions.add(session);
     session.calls++;
     let sent = false;
@@ -139,7 +139,8 @@ export class Connection {
       if (this.#closed) throw new QueueBoxError({ ...clientClosed, outcomeUnknown: sent });
       const status = fromRpc(error, sent);
       const broken = !sent || (status.code === "UNAVAILABLE" && !signal?.aborted);
-      if (broken) this.rotate(session.transport);
+      const mayHaveExpired = status.code === "UNAUTHENTICATED" && "cert" in this.config.tls;
+      if (broken || mayHaveExpired) this.rotate(session.transport);
       throw new QueueBoxError(status);
     } finally {
       session.calls--;
@@ -175,15 +176,6 @@ export class Connection {
     this.#closed = true;
     for (const session of this.#sessions) session.close();
     this.#sessions.clear();
-  }
-
-  #newSession(): Session {
-    try {
-      this.config.tls = readTls(this.config.tlsFiles);
-    } catch {
-      // The previous contents apply while a file is being replaced.
-    }
-    return new Session(this.config, this.#turn++);
   }
 
   #closeUnused(): void {

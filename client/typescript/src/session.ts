@@ -4,7 +4,7 @@ import type { LookupFunction } from "node:net";
 import type { Transport } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
 import { within } from "./async.js";
-import type { Config } from "./config.js";
+import { readTls, type Config } from "./config.js";
 
 const connectTimeoutMs = 4000;
 
@@ -13,16 +13,18 @@ export class Session {
   readonly transport: Transport;
   /** The number of RPCs in progress. */
   calls = 0;
+  readonly #config: Config;
   readonly #manager: Http2SessionManager;
   readonly #implicitTls: boolean;
   readonly #options: SecureClientSessionOptions;
 
   /** Successive values of `turn` rotate through the servers, and then through their DNS records. */
-  constructor({ servers, tls }: Config, turn: number) {
+  constructor(config: Config, turn: number) {
+    this.#config = config;
+    const { servers } = config;
     const { url: baseUrl, implicitTls } = servers[turn % servers.length]!;
     this.#implicitTls = implicitTls;
     this.#options = {
-      ...tls,
       lookup: rotatedLookup(Math.floor(turn / servers.length)),
       maxSessionMemory: 4096, // In megabytes. With the default of 10, large batches reset streams.
     };
@@ -40,6 +42,7 @@ export class Session {
   }
 
   async connect(timeoutMs: number, signal?: AbortSignal): Promise<void> {
+    if (["closed", "error"].includes(this.#manager.state())) this.#loadTls();
     const state = await within(
       this.#manager.connect(),
       Math.min(timeoutMs, connectTimeoutMs),
@@ -62,6 +65,16 @@ export class Session {
       throw new Error("the session is closed");
     };
     this.#manager.abort();
+  }
+
+  /** Reads the TLS files into the options, which the manager uses for each new connection. */
+  #loadTls(): void {
+    try {
+      this.#config.tls = readTls(this.#config.tlsFiles);
+    } catch {
+      // The previous contents apply while a file is being replaced.
+    }
+    Object.assign(this.#options, this.#config.tls);
   }
 }
 
