@@ -8,6 +8,7 @@ import atexit
 import os
 import threading
 from collections import deque
+from copy import copy
 from weakref import WeakSet
 
 import grpc
@@ -99,7 +100,7 @@ class Declarer:
     def _send(self, request: DeclareQueueRequest) -> DeclareQueueResponse:
         transport = self._transport
         headers = transport.fetch_headers()
-        with _channel_open, transport.endpoint.open(USER_AGENT) as channel:
+        with _channel_open, self._open() as channel:
             _channels.add(channel)
             try:
                 declare = ProducerServiceStub(channel).DeclareQueue
@@ -111,6 +112,12 @@ class Declarer:
                 raise QueueBoxError(str(error), Code.CANCELLED) from None
             finally:
                 _channels.remove(channel)
+
+    def _open(self) -> grpc.Channel:
+        # Reload a copy, because the transport must still notice that the TLS files have changed.
+        endpoint = copy(self._transport.endpoint)
+        endpoint.reload()
+        return endpoint.open(USER_AGENT)
 
 
 def log_differences(queue: str, response: DeclareQueueResponse) -> None:
