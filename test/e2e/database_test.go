@@ -338,6 +338,9 @@ func commitCut(t *testing.T, db *Database) {
 			id := enqueue(t, c, "q", "x")
 			req := &queueboxv1.ClaimRequest{Queue: "q", WorkerId: "w", ClaimId: newClaimID(), LeaseMs: 3_600_000}
 			first := cut(t, "INSERT INTO "+db.Table("claim_call"), func() error { _, err := c.Claim(callContext(t), req); return err })
+			// A retry that overlaps the unclaim can find the message still leased and its claim id
+			// already forgotten, so it must wait.
+			req.WaitMs = 15_000
 			out := claimWith(t, c, req)
 			// The retry is a replay unless the server has already undone the first claim (C20).
 			check(t, first, committed || out.GetReplayed())
