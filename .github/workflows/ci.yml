@@ -89,7 +89,7 @@ jobs:
       matrix:
         include:
           - {end: oldest, go: "1.24", python: "3.10", node: "20.4", java: "17"}
-          - {end: newest, go: stable, python: "3.x", node: latest, java: "25"}
+          - {end: newest, go: stable, python: "3.15", node: latest, java: "25"}
     env:
       QUEUEBOX_TEST_SERVER_BIN: ${{ github.workspace }}/bin/queuebox-server
     steps:
@@ -98,7 +98,12 @@ jobs:
         with:
           go-version-file: go.mod
       - run: make build
-      - run: sudo apt-get update && sudo apt-get install -y postgresql mariadb-server
+      - name: Install the database servers without starting them
+        run: |
+          printf '#!/bin/sh\nexit 101\n' | sudo tee /usr/sbin/policy-rc.d
+          sudo chmod +x /usr/sbin/policy-rc.d
+          sudo apt-get update
+          sudo DEBIAN_FRONTEND=noninteractive apt-get install -y postgresql mariadb-server
       - uses: actions/setup-go@v5
         with:
           go-version: ${{ matrix.go }}
