@@ -17,7 +17,7 @@ type process struct {
 
 // countProcesses counts the matching sessions. Without the PROCESS privilege, an account sees only
 // its own. It avoids information_schema.processlist, which MySQL 9 fails to read while a running
-// statement contains binary data.
+// statement contains anything outside utf8mb3, such as binary data or an emoji.
 func countProcesses(ctx context.Context, query core.Query, match func(process) bool) (n int, err error) {
 	rows, err := query(ctx, "SHOW PROCESSLIST")
 	for _, row := range rows {
