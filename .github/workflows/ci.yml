@@ -183,17 +183,18 @@ jobs:
         with:
           go-version-file: go.mod
       - uses: mamba-org/setup-micromamba@v2
-      - name: Install the server's version of pg_dump, which refuses a newer server
+      - name: Install the same version for pg_dump and for the tests that start their own server
         run: |
           micromamba create -q -y -p "$RUNNER_TEMP/postgres" -c conda-forge postgresql=${{ matrix.version }}
           echo "$RUNNER_TEMP/postgres/bin" >>"$GITHUB_PATH"
+          echo "QUEUEBOX_PG_BIN=$RUNNER_TEMP/postgres/bin" >>"$GITHUB_ENV"
       # One package at a time, because the backend's tests observe the whole server.
       - run: scripts/test postgres -race -p=1 ./storage/postgres/... ./storage/backends ./test/client/... ./test/e2e ./test/stress
         env:
           QUEUEBOX_TEST_POSTGRES: postgres://postgres:postgres@127.0.0.1:5432/postgres?sslmode=disable
           QUEUEBOX_TEST_REQUIRE: postgres
 
-  # Conformance, end-to-end and stress tests on each supported MySQL and MariaDB version.
+  # Conformance, client, end-to-end and stress tests on each supported MySQL and MariaDB version.
   mysql:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -226,6 +227,7 @@ jobs:
         with:
           go-version-file: go.mod
       - run: go test -race -count=1 -timeout=60m ./storage/mysql/...
+      - run: scripts/test mysql ./test/client/...
       - run: make test SUITE=norace
       - run: go test -race -count=1 -timeout=40m -run '/mysql' ./test/e2e
       - run: go test -count=1 -timeout=20m -v -run 'TestStress/mysql' ./test/stress -stress=2m
