@@ -1,4 +1,4 @@
-// Package postgres is the storage backend for PostgreSQL 14 to 18. It uses pgx directly, and most
+// Package postgres is the storage backend for PostgreSQL 14 or later. It uses pgx directly, and most
 // of its logic is in SQL: start with queries/claim.sql and queries/settle.sql. statements.go lists
 // each statement with the types of its arguments and rows. The schema is explained in
 // docs/internals/adr/0002-postgres-layout.md.
