@@ -280,10 +280,10 @@ func (h *Handle) resume() {
 	onResume := h.onResume
 	h.onResume = nil
 	h.renewer.mu.Unlock()
-	h.renewer.add(h)
 	if onResume != nil {
-		onResume()
+		onResume() // first, so that a claim that it gives up is not renewed once more
 	}
+	h.renewer.add(h)
 }
 
 // endsClaim reports whether e means that the claim no longer exists.
