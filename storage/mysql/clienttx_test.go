@@ -3,6 +3,7 @@ package mysql_test
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"testing"
 	"time"
 
@@ -113,6 +114,30 @@ func TestClientTx_FenceIgnoresStaleSnapshot(t *testing.T) {
 				require.Equal(t, c.marks, len(rows) == 1)
 			})
 		}
+	}
+}
+
+// For a queue with one message, MariaDB prefers an index that starts with the queue's id to the
+// primary key. A settlement that used it would lock the gaps in which other messages belong.
+//
+// Rules: E12
+func TestClientTx_OpenSettlementBlocksNoEnqueue(t *testing.T) {
+	d := newDatabase(t, false)
+	large, orders := queue(t, d.store, "large"), queue(t, d.store, "orders")
+	enqueue(t, d.store, large.ID, 5000)
+	c := claimOne(t, d.store, orders, time.Hour)
+	d.rows(t, "ANALYZE TABLE message")
+
+	app := d.clientSessions(t).Begin(t, "REPEATABLE READ")
+	defer app.Kill()
+	rows, err := app.Query(clientStatement(t, d.store, orders, storage.TransactionComplete), wireid.Message(c.Message.Ref), wireid.Token(c.Token), nil)
+	require.NoError(t, err)
+	require.Len(t, rows, 1)
+
+	enqueue(t, d.store, orders.ID, 1)
+	enqueue(t, d.store, large.ID, 1)
+	for i := range 8 {
+		enqueue(t, d.store, queue(t, d.store, fmt.Sprint("unrelated", i)).ID, 1)
 	}
 }
 

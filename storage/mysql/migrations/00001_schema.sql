@@ -406,6 +406,9 @@ CREATE TABLE IF NOT EXISTS shared_record (
 -- privileges, so a client needs only EXECUTE and cannot read other workers' tokens. They work at
 -- any isolation level and in any session time zone. A trigger cannot call a procedure that contains
 -- a statement with a result set, so only queuebox_settle, queuebox_outcome and queuebox_take do.
+--
+-- Every statement on messages names its index. For a queue with one row, MariaDB would otherwise
+-- choose an index that starts with queue_id, and lock the gaps in which other queues insert.
 
 -- Raises the error for an invalid argument, unless the problem is NULL.
 DROP PROCEDURE IF EXISTS queuebox_reject;
@@ -581,7 +584,7 @@ BEGIN
         SELECT m.state, m.token, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.replaced, m.key_id,
                 m.key_id IS NOT NULL OR m.group_key IS NOT NULL OR m.flow IS NOT NULL
             INTO v_state, v_row_token, v_lease_end, v_attempt, v_max_attempts, v_expire_time, v_cancel, v_replaced, v_key_id, v_odd
-            FROM message AS m WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id FOR UPDATE;
+            FROM message AS m FORCE INDEX (PRIMARY) WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id FOR UPDATE;
     END IF;
     SET v_now = {{utc}};
     IF v_state = {{state.processing}} AND v_row_token = v_token AND v_lease_end > v_now AND v_position MOD 2 = v_odd THEN
@@ -615,7 +618,7 @@ BEGIN
         END IF;
         INSERT INTO marked (queue_id, id, key_id) VALUES (v_queue_id, v_position DIV 2, v_key_id);
         DO LAST_INSERT_ID(v_last_insert_id);
-        UPDATE message AS m
+        UPDATE message AS m FORCE INDEX (PRIMARY)
             SET m.state = {{state.settling}}, m.lease_end = '9999-12-31 23:59:59.999999', m.outcome = v_outcome,
                 m.mark_action = p_action,
                 m.mark_dead_reason = v_dead_reason, m.settle_time = v_now, m.mark_delay_us = v_delay_us,
@@ -760,20 +763,20 @@ BEGIN
     FROM (
         SELECT m.outcome, m.mark_dead_reason AS dead_reason, m.settle_time,
             m.settle_time + INTERVAL m.mark_delay_us MICROSECOND AS available_time
-        FROM message AS m
+        FROM message AS m FORCE INDEX (PRIMARY)
         WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = {{state.settling}} AND m.token = v_token
         UNION ALL
         SELECT s.outcome, s.dead_reason, s.settle_time, s.available_time
-        FROM settlement AS s
+        FROM settlement AS s FORCE INDEX (PRIMARY)
         WHERE s.id = v_position DIV 2 AND s.token = v_token AND s.queue_id = v_queue_id AND s.action <> {{action.revoke}}
         UNION ALL
         SELECT {{outcome.completed}}, {{reason.none}}, c.finish_time, NULL
-        FROM completed AS c
+        FROM completed AS c FORCE INDEX (PRIMARY)
         WHERE c.id = v_position DIV 2 AND c.queue_id = v_queue_id AND c.token = v_token
         UNION ALL
         SELECT CASE d.state WHEN {{state.cancelled}} THEN {{outcome.cancelled}}
             ELSE {{outcome.dead}} END, d.dead_reason, d.finish_time, NULL
-        FROM dead AS d
+        FROM dead AS d FORCE INDEX (PRIMARY)
         WHERE d.id = v_position DIV 2 AND d.queue_id = v_queue_id AND d.token = v_token
             AND d.action NOT IN ({{action.none}}, {{action.revoke}})
     ) AS f
@@ -1145,14 +1148,14 @@ BEGIN
     END IF;
     IF v_taken THEN
         -- Record an expired lease as a failed attempt (S16), as the append_expired fragment does.
-        UPDATE message AS m
+        UPDATE message AS m FORCE INDEX (PRIMARY)
             SET m.attempt_history = JSON_ARRAY_APPEND(
                 JSON_REMOVE(COALESCE(m.attempt_history, '[]'), IF(JSON_LENGTH(m.attempt_history) >= 10, '$[0]', '$[10]')),
                 '$', JSON_ARRAY(m.attempt, IF(TIMESTAMPDIFF(MICROSECOND, m.claim_time, m.lease_end) >= v_max_attempt_us, 4, 1),
                     TIMESTAMPDIFF(MICROSECOND, '1970-01-01', m.claim_time), TIMESTAMPDIFF(MICROSECOND, '1970-01-01', m.lease_end),
                     m.worker_id, ''))
             WHERE m.id = v_id AND m.state = {{state.processing}};
-        UPDATE message AS m
+        UPDATE message AS m FORCE INDEX (PRIMARY)
             SET m.stage = {{stage.ready}}, m.state = {{state.processing}}, m.token = v_token, m.claim_time = v_now,
                 m.lease_us = p_lease_ms * 1000,
                 m.lease_end = v_now + INTERVAL p_lease_ms * 1000 MICROSECOND, m.worker_id = COALESCE(p_worker_id, ''),
@@ -1175,7 +1178,7 @@ BEGIN
         CAST(COALESCE(JSON_VALUE(m.flow, '$.outcome.completed'), 0) AS SIGNED) AS completed_count,
         CAST(COALESCE(JSON_VALUE(m.flow, '$.outcome.dead'), 0) AS SIGNED) AS dead_count,
         CAST(COALESCE(JSON_VALUE(m.flow, '$.outcome.cancelled'), 0) AS SIGNED) AS cancelled_count
-    FROM message AS m LEFT JOIN ordering_key AS k ON k.key_id = m.key_id
+    FROM message AS m FORCE INDEX (PRIMARY) LEFT JOIN ordering_key AS k FORCE INDEX (PRIMARY) ON k.key_id = m.key_id
     WHERE m.id = v_id AND v_taken;
 END
 -- +goose StatementEnd
