@@ -10,12 +10,14 @@ import (
 // that the transaction rolled back.
 var (
 	// ErrUnavailable means that nothing changed and the call can be retried. Causes include an
-	// outage, a failover, a read-only database, a lock timeout, and repeated deadlocks or
-	// serialization failures.
+	// outage, a failover, a read-only database, a lock timeout and a lost race.
 	ErrUnavailable = errors.New("storage: database unavailable")
 	// ErrLocked wraps [ErrUnavailable]. The database is healthy, but another session, such as a
 	// client transaction, holds a lock that the call could not acquire in time.
 	ErrLocked = fmt.Errorf("%w: timed out waiting for a lock", ErrUnavailable)
+	// ErrLostRace wraps [ErrUnavailable]. The database is healthy, but concurrent changes defeated
+	// every attempt of the call, as in repeated deadlocks or serialization failures.
+	ErrLostRace = fmt.Errorf("%w: lost a race with a concurrent change", ErrUnavailable)
 	// ErrReadOnly wraps [ErrUnavailable]. The database responds but cannot commit writes, for
 	// example because it became a standby in a switchover.
 	ErrReadOnly = fmt.Errorf("%w: it does not accept writes", ErrUnavailable)

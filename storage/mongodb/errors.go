@@ -65,6 +65,8 @@ func classify(op string, err error) error {
 		cause = core.ReadOnly(cause)
 	case hasCode(err, codeOutOfDiskSpace):
 		cause = fmt.Errorf("%w: %w", storage.ErrUnavailable, core.DiskFull(cause))
+	case hasCode(err, codeWriteConflict), errors.Is(err, errLeaseEnded):
+		cause = fmt.Errorf("%w: %w", storage.ErrLostRace, cause)
 	default:
 		cause = fmt.Errorf("%w: %w", storage.ErrUnavailable, cause)
 	}

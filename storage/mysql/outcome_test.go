@@ -236,7 +236,7 @@ func TestOutcome_Failures(t *testing.T) {
 				key += "again"
 			}
 			err := one(key)
-			require.ErrorIs(t, err, storage.ErrUnavailable, number)
+			require.ErrorIs(t, err, storage.ErrLostRace, number)
 			require.NotErrorIs(t, err, storage.ErrLocked)
 			require.LessOrEqual(t, d.tries(t), 20, "retries must be bounded")
 		}

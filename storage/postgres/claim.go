@@ -272,7 +272,7 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 		rows.addTo(p, []int{i}, out)
 		return nil
 	}
-	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrUnavailable)
+	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrLostRace)
 }
 
 type requeueArgs struct {
@@ -328,7 +328,7 @@ func (s *Store) tryClaim(ctx context.Context, p storage.ClaimParams, todo []int,
 		s.limited.set(p.QueueID, false)
 		out, more, err = s.claimUnlimited(ctx, p, todo, mayRequeue)
 		if err == nil && out.limited {
-			err = fmt.Errorf("postgres: claim: %w: the queue's limits changed during the claim; retry", storage.ErrUnavailable)
+			err = fmt.Errorf("postgres: claim: %w: the queue's limits changed during the claim; retry", storage.ErrLostRace)
 		}
 	}
 	known = append(known, more...)

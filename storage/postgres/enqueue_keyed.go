@@ -50,7 +50,7 @@ func retryKeyed(ctx context.Context, op string, ordered bool, wait storage.LockW
 				return err
 			}
 		}
-		return fmt.Errorf("postgres: %s: %w: an idempotency key was deleted concurrently on every attempt", op, storage.ErrUnavailable)
+		return fmt.Errorf("postgres: %s: %w: an idempotency key was deleted concurrently on every attempt", op, storage.ErrLostRace)
 	}
 	if ordered {
 		return core.RetryLocked(ctx, cmp.Or(wait, core.LockTimeout), try)

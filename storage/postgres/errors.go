@@ -135,20 +135,20 @@ func classify(op string, err error, write bool) error {
 		}
 		return wrap(storage.ErrUnavailable)
 	}
+	if retryable(err) {
+		return wrap(storage.ErrLostRace)
+	}
 	switch c {
 	case codeInsufficientPrivilege:
 		return fmt.Errorf("postgres: %s: %w", op, redact(err))
 	case codeLockNotAvailable:
 		return wrap(storage.ErrLocked)
-	case codeSerializationFailure, codeDeadlockDetected, codeQueryCanceled,
+	case codeQueryCanceled,
 		// These two codes mean that the server closed the session before it ran the statement.
 		codeIdleInTransactionTimeout, codeIdleSessionTimeout:
 		return wrap(storage.ErrUnavailable)
 	case codeUndefinedTable, codeUndefinedColumn, codeInvalidSchemaName:
 		return wrap(storage.ErrSchema)
-	}
-	if keyConflict(err) {
-		return wrap(storage.ErrUnavailable)
 	}
 	switch c[:2] {
 	case classResources, classAuthorization:

@@ -100,6 +100,30 @@ func TestLimit_ClaimStatementCount(t *testing.T) {
 	require.Equal(t, 4, n, "lock, fill, state, ROLLBACK")
 }
 
+// A claim gives up if a limit disappears and returns while it runs. Any caller that may declare the
+// queue can cause that, so the error must not blame the database.
+func TestLimit_ChangingLimitsDuringAClaimIsALostRace(t *testing.T) {
+	d := newDatabase(t, false)
+	q := limitedQueue(t, d.store, "changing", 5, 0)
+	enqueue(t, d.store, q.ID, 2)
+	claim(t, d.store, q.ID, 1, time.Hour) // the store learns that the queue has a limit
+
+	toggled := false
+	gate := func(work func() error) error {
+		if toggled {
+			return work()
+		}
+		toggled = true
+		d.exec(t, "UPDATE queuebox.queue SET max_in_flight = 0")
+		defer d.exec(t, "UPDATE queuebox.queue SET max_in_flight = 5")
+		return work()
+	}
+	_, err := d.store.Claim(t.Context(), storage.ClaimParams{QueueID: q.ID, Gate: gate, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Hour}}})
+	require.ErrorIs(t, err, storage.ErrLostRace)
+
+	require.Len(t, claim(t, d.store, q.ID, 1, time.Hour), 1, "a retry succeeds")
+}
+
 // Below its limits, a queue uses the fast statement unless that would lease nothing.
 //
 // Rules: L1

@@ -66,7 +66,7 @@ func TestRetry_Failures(t *testing.T) {
 					require.NoError(t, one(key), "%s must be retried", code)
 					require.Equal(t, 3, d.tries(t))
 					d.failInserts(t, code, 1000)
-					require.ErrorIs(t, one(key+"x"), storage.ErrUnavailable, code)
+					require.ErrorIs(t, one(key+"x"), storage.ErrLostRace, code)
 					require.LessOrEqual(t, d.tries(t), 10, "retries must be bounded")
 				}
 				for _, code := range []string{"57P01", "57P02", "57P03", "25P04", "08006", "40003"} {
@@ -76,7 +76,9 @@ func TestRetry_Failures(t *testing.T) {
 				}
 				for _, code := range []string{"55P03", "57014", "25006", "25P03", "57P05", "53100", "53200"} {
 					d.failInserts(t, code, 1000)
-					require.ErrorIs(t, one(key+"z"), storage.ErrUnavailable, code)
+					err := one(key + "z")
+					require.ErrorIs(t, err, storage.ErrUnavailable, code)
+					require.NotErrorIs(t, err, storage.ErrLostRace, code)
 				}
 				d.failInserts(t, "22012", 1000)
 				err := one(key + "w")

@@ -27,8 +27,11 @@ func classify(err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w: %w", storage.ErrUnavailable, err)
 	}
-	if errors.Is(err, sql.ErrConnDone) || errors.Is(err, driver.ErrBadConn) || errors.Is(err, sqlengine.ErrConflict) {
+	if errors.Is(err, sql.ErrConnDone) || errors.Is(err, driver.ErrBadConn) {
 		return fmt.Errorf("%w: %w", storage.ErrUnavailable, err)
+	}
+	if errors.Is(err, sqlengine.ErrConflict) {
+		return fmt.Errorf("%w: %w", storage.ErrLostRace, err)
 	}
 	var e *driversqlite.Error
 	if !errors.As(err, &e) {

@@ -188,6 +188,8 @@ func AsError(err error) *Error {
 		e = Errorf(ReasonStorageUnavailable, "%s", explained.Cause)
 	case errors.Is(err, storage.ErrLocked):
 		e = Errorf(ReasonStorageUnavailable, "timed out waiting for a lock held by another transaction; nothing changed; retry, or end that transaction")
+	case errors.Is(err, storage.ErrLostRace):
+		e = Errorf(ReasonStorageUnavailable, "the request conflicted with concurrent changes; nothing changed; retry the request")
 	case errors.Is(err, storage.ErrUnavailable):
 		e = Errorf(ReasonStorageUnavailable, "the database is unreachable or rejected the transaction; nothing changed; retry the request")
 	case errors.Is(err, storage.ErrSchema):

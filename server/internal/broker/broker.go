@@ -41,6 +41,8 @@ type Config struct {
 	Batching        bool
 	BeforeClaim     func(ctx context.Context, owner string)
 	Logger          *slog.Logger
+	// OnDelivered is called whenever a claim has leased messages.
+	OnDelivered func()
 	// Now is the local clock.
 	Now func() time.Time
 }
@@ -116,7 +118,7 @@ func (b *Broker) newDispatcher() *dispatch.Dispatcher {
 		OnClaimsChanged:  b.leases.Changed,
 		OnListening:      b.leases.Listening,
 		OnMemberExpired:  func() { b.Jobs.WakeSweep() },
-		OnClaimed:        b.recorder.Claimed,
+		OnClaimed:        b.afterClaim,
 		OnRequeued:       b.recorder.Requeued,
 		OnIncoming:       func() { b.Jobs.WakeIngest() },
 		OnMarked:         func() { b.Jobs.WakeApplyMarks() },
@@ -134,6 +136,11 @@ func (b *Broker) newDispatcher() *dispatch.Dispatcher {
 		Now:              b.now,
 		Jitter:           rand.Float64,
 	})
+}
+
+func (b *Broker) afterClaim(queue string, ms []storage.Claimed, now time.Time) {
+	b.recorder.Claimed(queue, ms, now)
+	b.cfg.OnDelivered()
 }
 
 func (b *Broker) newBatcher() *coalesce.Batcher {

@@ -109,3 +109,44 @@ func TestStorage_RefusedMessageAmongHealthyTrafficRaisesNothing(t *testing.T) {
 		require.Empty(t, currentOrEnded)
 	})
 }
+
+func TestStorage_LostRacesRaiseNothing(t *testing.T) {
+	for _, method := range []faults.Method{faults.Enqueue, faults.Claim, faults.Settle} {
+		t.Run(fmt.Sprint(method), func(t *testing.T) {
+			withFaultQueue(t, func(t *testing.T, a, _ *replicatest.Replica) {
+				forAMinute(func() { failOnce(a, method, storage.ErrLostRace, false) })
+
+				currentOrEnded, err := a.ListFaults(t.Context(), access.Caller{})
+				require.NoError(t, err)
+				require.Empty(t, currentOrEnded)
+			})
+		})
+	}
+}
+
+func TestStorage_DeliveryEndsTheFaultOfClaimsUnlessWritesAreRefused(t *testing.T) {
+	for _, tc := range []struct {
+		name     string
+		err      error
+		reported bool
+	}{
+		{"broken connection", storage.ErrOutcomeUnknown, false},
+		{"full disk", errors.Join(storage.ErrUnavailable, storage.ErrDiskFull), true},
+		{"read-only", storage.ErrReadOnly, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			withFaultQueue(t, func(t *testing.T, a, _ *replicatest.Replica) {
+				forAMinute(func() {
+					failOnce(a, faults.Claim, tc.err, false)
+					time.Sleep(time.Second)
+					a.Add(1)
+					require.NoError(t, a.Apply(replicatest.Complete(a.Take())))
+				})
+
+				currentOrEnded, err := a.ListFaults(t.Context(), access.Caller{})
+				require.NoError(t, err)
+				require.Equal(t, tc.reported, len(currentOrEnded) > 0, "%v", currentOrEnded)
+			})
+		})
+	}
+}

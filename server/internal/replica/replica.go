@@ -82,7 +82,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		History: history.New(history.Config{Store: db, Now: now, DatabaseTime: db.Clock.Read, Logger: o.Logger}),
 		Faults:  fault.NewTable(db, o.Replica, now),
 	}
-	watchStorage(db, r.Faults, now)
+	delivered := watchStorage(db, r.Faults, now)
 	r.Access = access.New(access.Config{
 		RequirePrincipal: t.RequirePrincipal,
 		PrincipalLimits:  o.PrincipalLimits,
@@ -115,6 +115,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		MaxStreamBytes:  o.MaxStreamBytes,
 		Batching:        o.Batching,
 		BeforeClaim:     t.BeforeClaim,
+		OnDelivered:     delivered,
 		Logger:          o.Logger,
 		Now:             now,
 	}, db, r.Access, r.Catalog, r.Metrics, r.Recorder, telemetry.NewTracer(o.TracerProvider, o.Version))

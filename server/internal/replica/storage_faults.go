@@ -17,11 +17,17 @@ import (
 const failureMemory = time.Minute
 
 // watchStorage raises a fault while the database keeps failing enqueues, claims or settlements.
-func watchStorage(db *store.DB, faults *fault.Table, now func() time.Time) {
-	for op, calls := range map[storeop.Op]string{storeop.Enqueue: "enqueues", storeop.Claim: "claims", storeop.Settle: "settlements"} {
+// The caller must call the returned function whenever a claim has delivered a message.
+func watchStorage(db *store.DB, faults *fault.Table, now func() time.Time) (delivered func()) {
+	watch := func(op storeop.Op, calls string) *failureWatch {
 		w := &failureWatch{op: op, calls: calls, faults: faults, now: now}
 		db.Watch(op, w.observe)
+		return w
 	}
+
+	watch(storeop.Enqueue, "enqueues")
+	watch(storeop.Settle, "settlements")
+	return watch(storeop.Claim, "claims").succeeded
 }
 
 // failureWatch maintains the fault of one operation.
@@ -36,6 +42,8 @@ type failureWatch struct {
 
 func (w *failureWatch) observe(ctx context.Context, err error) {
 	switch {
+	case err == nil && w.op == storeop.Claim:
+		// A claim on an empty queue writes nothing, so only a delivery shows that claims work.
 	case err == nil:
 		w.succeeded()
 	case errors.Is(err, storage.ErrDiskFull):
@@ -44,9 +52,10 @@ func (w *failureWatch) observe(ctx context.Context, err error) {
 	case errors.Is(err, storage.ErrReadOnly):
 		w.unwritable.Store(new(w.now()))
 		w.failed("It does not accept writes. Make it writable, or connect to the primary.")
-	case errors.Is(ctx.Err(), context.Canceled): // the database is not at fault
+	case errors.Is(ctx.Err(), context.Canceled), errors.Is(err, storage.ErrLostRace):
+		// The database is not at fault.
 	case w.op == storeop.Claim && errors.Is(err, storage.ErrLocked):
-		// No success ends a claim's fault, so occasional contention on a busy queue would keep it up.
+		// Claims compete for a queue's locks, and the winner may deliver nothing or be another replica.
 	default:
 		if reason := api.AsError(err).Reason; reason == api.ReasonInternal || reason == api.ReasonStorageUnavailable {
 			w.failed("The replica's log has the error.")
@@ -56,9 +65,6 @@ func (w *failureWatch) observe(ctx context.Context, err error) {
 
 // succeeded ends the fault, so that one bad message among healthy traffic raises nothing.
 func (w *failureWatch) succeeded() {
-	if w.op == storeop.Claim {
-		return // the queue may have been empty
-	}
 	if last := w.unwritable.Load(); last != nil && w.now().Sub(*last) < failureMemory {
 		return // a full disk still has room for some writes
 	}

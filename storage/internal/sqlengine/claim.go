@@ -48,7 +48,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 		err = p.Alone(func() error { return s.claimOnce(ctx, k) })
 	}
 	if err == nil && !k.served {
-		err = fmt.Errorf("%s: claim: %w: every attempt conflicted with a concurrent call using the same claim id", s.engine.Name, storage.ErrUnavailable)
+		err = fmt.Errorf("%s: claim: %w: every attempt conflicted with a concurrent call using the same claim id", s.engine.Name, storage.ErrLostRace)
 	}
 	s.chooseSharing(k)
 	if err != nil {

@@ -49,9 +49,10 @@ func (s *Store) classify(op string, err error, unknown bool) error {
 		return wrap(storage.ErrLocked)
 	case e.Schema(err):
 		return wrap(storage.ErrSchema)
-	case connecting, s.broken(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded),
-		errors.Is(err, ErrConflict), e.Retryable(err), e.Unavailable(err):
+	case connecting, s.broken(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded), e.Unavailable(err):
 		return wrap(storage.ErrUnavailable)
+	case errors.Is(err, ErrConflict), e.Retryable(err):
+		return wrap(storage.ErrLostRace)
 	case e.RolledBack(err):
 		return wrap(storage.ErrRefused)
 	default:
