@@ -47,6 +47,17 @@ func namesResolver(target string) bool {
 	return resolver.Get(u.Scheme) != nil || len(u.Path) > 1 || u.Host == "" && u.Path == "/"
 }
 
+// addressesOnly keeps gRPC's DNS resolver from asking for a TXT record with a service config.
+// QueueBox uses none, and a DNS server that does not answer would delay the connection for seconds.
+// Unlike grpc.WithDisableServiceConfig, it leaves other resolvers their service configs.
+type addressesOnly struct{ resolver.Builder }
+
+// Build implements resolver.Builder.
+func (b addressesOnly) Build(target resolver.Target, cc resolver.ClientConn, opts resolver.BuildOptions) (resolver.Resolver, error) {
+	opts.DisableServiceConfig = true
+	return b.Builder.Build(target, cc, opts)
+}
+
 // loopback reports whether target always refers to the local host. It does not resolve names,
 // because DNS results can change after the check.
 func loopback(target string) bool {

@@ -69,7 +69,7 @@ type Client struct {
 
 // Dial returns a client for target, which is HOST, HOST:PORT or a gRPC target such as
 // "dns:///queuebox.example.com:7420". An empty target selects the value of QUEUEBOX_SERVER, or else
-// 127.0.0.1. The default port is 7420.
+// 127.0.0.1. The default port is 7420. The client reads no service config from DNS.
 //
 // By default the client uses plaintext for a loopback address and TLS for any other. To change that,
 // pass [WithTLS], [WithCAFile], [WithClientCertificate] or [WithInsecure], or set the variables

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/resolver"
 )
 
 // DefaultMaxResponseBytes is the default response size limit. It fits the largest payload that a
@@ -137,7 +138,10 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 		// Send tokens in plaintext only over loopback or if the caller passed WithInsecure.
 		options = append(options, grpc.WithPerRPCCredentials(bearer{source: s.token, allowPlaintext: local || s.insecure}))
 	}
-	return append(options, s.dial...), nil
+
+	// gRPC takes the first resolver for a scheme, so the application's must precede this one.
+	options = append(options, s.dial...)
+	return append(options, grpc.WithResolvers(addressesOnly{resolver.Get("dns")})), nil
 }
 
 // HTTP/2 flow-control window sizes. Static windows avoid the PING frames that gRPC sends to

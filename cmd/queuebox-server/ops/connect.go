@@ -63,6 +63,7 @@ func (c *connection) open(e *Env) (*session, error) {
 	conn, err := grpc.NewClient("dns:///"+c.Server,
 		grpc.WithTransportCredentials(transport),
 		grpc.WithContextDialer(e.Dial),
+		grpc.WithDisableServiceConfig(), // or gRPC waits for a TXT record before it connects
 		grpc.WithPerRPCCredentials(token),
 		grpc.WithUserAgent("queuebox-server-cli"),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)))

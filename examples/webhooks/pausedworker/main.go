@@ -67,7 +67,7 @@ func (o options) post(ctx context.Context, attributes map[string]string, body []
 // runStub claims and processes one message with the generated gRPC stubs. It never renews the
 // lease.
 func (o options) runStub(ctx context.Context) error {
-	conn, err := grpc.NewClient(o.server, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(o.server, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableServiceConfig())
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
