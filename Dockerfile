@@ -6,7 +6,13 @@ COPY go.mod go.sum ./
 COPY gen/go.mod gen/go.sum gen/
 COPY client/go/go.mod client/go/go.sum client/go/
 RUN go mod download
-COPY . .
+# Copy only the server's sources, so that other files of the clone do not invalidate the build.
+COPY client/go client/go
+COPY cmd cmd
+COPY gen gen
+COPY internal internal
+COPY server server
+COPY storage storage
 ARG VERSION=dev
 RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.version=${VERSION}" -o /out/queuebox-server ./cmd/queuebox-server
 # Create the directory for the default SQLite file here, because scratch has no mkdir.

@@ -2,7 +2,13 @@
 #
 #   docker compose up --build
 #
-# Add "--profile grafana" for a dashboard on port 3000.
+# The server has gRPC on 127.0.0.1:7420, metrics on 7421, and HTTP and the console on 7422. A worker
+# in another service needs QUEUEBOX_SERVER=server:7420 and QUEUEBOX_SERVER_PLAINTEXT=true.
+#
+# Prometheus is on port 9090. Add "--profile grafana" for a dashboard on port 3000. Both run as
+# their own users and read files of this clone. If your umask is stricter than 022, first run:
+#
+#   chmod -R o+rX deploy
 #
 # Each other profile adds another database and a QueueBox server on separate host ports:
 #
@@ -10,6 +16,10 @@
 #   docker compose --profile mysql up --build        gRPC on 7440, metrics on 7441, HTTP on 7442
 #   docker compose --profile sqlserver up --build    gRPC on 7450, metrics on 7451, HTTP on 7452
 #   docker compose --profile mongodb up --build      gRPC on 7460, metrics on 7461, HTTP on 7462
+#
+# Such a server's banner names the container's ports, which on the host belong to the PostgreSQL
+# server. Prometheus scrapes only that one. Repeat --profile with "docker compose down", or the
+# profile's containers keep running.
 #
 # Name a service to start only that service and its dependencies, for example "docker compose up
 # --build server-mariadb" or "docker compose up mariadb". All ports are published on the host's
@@ -20,8 +30,8 @@ services:
   server: &server
     build:
       context: .
-    environment:
-      QUEUEBOX_STORAGE_FILE: /run/secrets/storage
+    environment: &server-environment
+      QUEUEBOX_STORAGE: postgres://queue_owner:queuebox@postgres:5432/queuebox?sslmode=disable
       QUEUEBOX_AUTO_MIGRATE: "true"
       # Listen on the private Compose network so that other containers can connect.
       QUEUEBOX_LISTEN: 0.0.0.0:7420
@@ -29,9 +39,6 @@ services:
       QUEUEBOX_HTTP_LISTEN: 0.0.0.0:7422
       QUEUEBOX_HTTP_HOSTS: server,server-mariadb,server-mysql,server-sqlserver,server-mongodb
       QUEUEBOX_INSECURE: "true"
-    secrets:
-      - source: storage-postgres
-        target: storage
     ports:
       - 127.0.0.1:7420:7420
       - 127.0.0.1:7421:7421
@@ -60,9 +67,9 @@ services:
   server-mariadb:
     <<: *server
     profiles: [mariadb]
-    secrets:
-      - source: storage-mariadb
-        target: storage
+    environment:
+      <<: *server-environment
+      QUEUEBOX_STORAGE: mariadb://queuebox:queuebox@mariadb:3306/queuebox
     ports:
       - 127.0.0.1:7430:7420
       - 127.0.0.1:7431:7421
@@ -91,9 +98,9 @@ services:
   server-mysql:
     <<: *server
     profiles: [mysql]
-    secrets:
-      - source: storage-mysql
-        target: storage
+    environment:
+      <<: *server-environment
+      QUEUEBOX_STORAGE: mysql://queuebox:queuebox@mysql:3306/queuebox
     ports:
       - 127.0.0.1:7440:7420
       - 127.0.0.1:7441:7421
@@ -121,9 +128,9 @@ services:
   server-sqlserver:
     <<: *server
     profiles: [sqlserver]
-    secrets:
-      - source: storage-sqlserver
-        target: storage
+    environment:
+      <<: *server-environment
+      QUEUEBOX_STORAGE: sqlserver://sa:Queuebox-2022@sqlserver:1433?database=queuebox&TrustServerCertificate=true
     ports:
       - 127.0.0.1:7450:7420
       - 127.0.0.1:7451:7421
@@ -173,9 +180,9 @@ services:
   server-mongodb:
     <<: *server
     profiles: [mongodb]
-    secrets:
-      - source: storage-mongodb
-        target: storage
+    environment:
+      <<: *server-environment
+      QUEUEBOX_STORAGE: mongodb://mongodb:27017/queuebox?replicaSet=queuebox
     ports:
       - 127.0.0.1:7460:7420
       - 127.0.0.1:7461:7421
@@ -189,6 +196,9 @@ services:
     image: mongo:8.0
     profiles: [mongodb]
     command: ["mongod", "--replSet=queuebox", "--bind_ip_all"]
+    environment:
+      # With the image's value, 0, MongoDB 8.0 refuses to start on Linux 6.19 and later.
+      GLIBC_TUNABLES: glibc.pthread.rseq=1
     volumes:
       - mongodb:/data/db
     # The first check initiates the replica set. A check passes once the node accepts writes.
@@ -229,18 +239,6 @@ services:
       - 127.0.0.1:3000:3000
     depends_on:
       - prometheus
-
-secrets:
-  storage-postgres:
-    file: ./deploy/storage-url
-  storage-mariadb:
-    file: ./deploy/storage-url-mariadb
-  storage-mysql:
-    file: ./deploy/storage-url-mysql
-  storage-sqlserver:
-    file: ./deploy/storage-url-sqlserver
-  storage-mongodb:
-    file: ./deploy/storage-url-mongodb
 
 volumes:
   postgres:

@@ -82,6 +82,22 @@ func TestContainer_DocumentedDockerRun(t *testing.T) {
 	require.FileExists(t, filepath.Join(server.Dir, "queuebox.db"), "the database must be on the volume")
 }
 
+func TestContainer_DockerfileCopiesOnlyTheServersSources(t *testing.T) {
+	need.Slow(t, "lists the server's dependencies")
+	dockerfile := read(t, "Dockerfile")
+	require.NotContains(t, dockerfile, "COPY . ")
+
+	// Resolving every import and embedded file in the copy shows that the build would find them.
+	root, dir := "..", t.TempDir()
+	for _, source := range matches(t, `^COPY (\S+) \S+$`, dockerfile) {
+		require.NoError(t, os.CopyFS(filepath.Join(dir, source), os.DirFS(filepath.Join(root, source))))
+	}
+	for _, name := range strings.Fields(matches(t, `^COPY (.*) \./$`, dockerfile)[0]) {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(read(t, name)), 0o600))
+	}
+	shell(t, dir, "go list -deps ./cmd/queuebox-server")
+}
+
 func TestContainer_ComposePublishesDatabasePortsOnRequest(t *testing.T) {
 	const override = "deploy/compose-database-ports.yml"
 	var base, ports compose

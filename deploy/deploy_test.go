@@ -3,6 +3,7 @@
 package deploy_test
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -35,12 +36,9 @@ func decode(t *testing.T, into any, path ...string) {
 
 // compose is the subset of the Compose specification that docker-compose.yml uses.
 type compose struct {
-	Name     string             `yaml:"name"`
-	Services map[string]service `yaml:"services"`
-	Secrets  map[string]struct {
-		File string `yaml:"file"`
-	} `yaml:"secrets"`
-	Volumes map[string]struct{} `yaml:"volumes"`
+	Name     string              `yaml:"name"`
+	Services map[string]service  `yaml:"services"`
+	Volumes  map[string]struct{} `yaml:"volumes"`
 }
 
 type service struct {
@@ -48,20 +46,16 @@ type service struct {
 	Build struct {
 		Context string `yaml:"context"`
 	} `yaml:"build"`
-	Profiles    []string          `yaml:"profiles"`
-	Environment map[string]string `yaml:"environment"`
-	Secrets     []struct {
-		Source string `yaml:"source"`
-		Target string `yaml:"target"`
-	} `yaml:"secrets"`
-	Entrypoint      []string  `yaml:"entrypoint"`
-	Command         []string  `yaml:"command"`
-	MemLimit        string    `yaml:"mem_limit"`
-	Ports           []string  `yaml:"ports"`
-	Volumes         []string  `yaml:"volumes"`
-	DependsOn       yaml.Node `yaml:"depends_on"`
-	Restart         string    `yaml:"restart"`
-	StopGracePeriod string    `yaml:"stop_grace_period"`
+	Profiles        []string          `yaml:"profiles"`
+	Environment     map[string]string `yaml:"environment"`
+	Entrypoint      []string          `yaml:"entrypoint"`
+	Command         []string          `yaml:"command"`
+	MemLimit        string            `yaml:"mem_limit"`
+	Ports           []string          `yaml:"ports"`
+	Volumes         []string          `yaml:"volumes"`
+	DependsOn       yaml.Node         `yaml:"depends_on"`
+	Restart         string            `yaml:"restart"`
+	StopGracePeriod string            `yaml:"stop_grace_period"`
 	Healthcheck     *struct {
 		Test     []string `yaml:"test"`
 		Interval string   `yaml:"interval"`
@@ -99,13 +93,9 @@ func TestComposeFile(t *testing.T) {
 			}
 			require.Contains(t, c.Volumes, source)
 		}
-		for _, secret := range s.Secrets {
-			require.Contains(t, c.Secrets, secret.Source)
-			require.Equal(t, "/run/secrets/"+secret.Target, s.Environment["QUEUEBOX_STORAGE_FILE"], name)
+		if s.Build.Context != "" {
+			require.Empty(t, s.Volumes, "%s: a mounted file keeps the clone's mode, so the server may be unable to read it", name)
 		}
-	}
-	for _, secret := range c.Secrets {
-		require.FileExists(t, filepath.Join("..", secret.File))
 	}
 	// Each storage URL must be valid and match its database's credentials.
 	postgres, mariadb, mysql, mssql := env(c, "postgres"), env(c, "mariadb"), env(c, "mysql"), env(c, "sqlserver")
@@ -119,8 +109,7 @@ func TestComposeFile(t *testing.T) {
 			"@sqlserver:1433?database=queuebox&TrustServerCertificate=true",
 		"server-mongodb": "mongodb://mongodb:27017/queuebox?replicaSet=queuebox",
 	} {
-		file := c.Secrets[c.Services[service].Secrets[0].Source].File
-		require.Equal(t, want, strings.TrimSpace(read(t, file)), service)
+		require.Equal(t, want, env(c, service)["QUEUEBOX_STORAGE"], service)
 		require.NoError(t, backends.Check(want), service)
 	}
 	require.Contains(t, c.Services["sqlserver-database"].Command[0], "CREATE DATABASE queuebox; ALTER DATABASE queuebox SET ALLOW_SNAPSHOT_ISOLATION ON;")
@@ -138,7 +127,9 @@ func TestComposeProfiles(t *testing.T) {
 		database, server := c.Services[profile], c.Services["server-"+profile]
 		require.Equal(t, []string{profile}, database.Profiles)
 		require.Equal(t, []string{profile}, server.Profiles)
-		require.Equal(t, c.Services["server"].Environment, server.Environment)
+		want := maps.Clone(env(c, "server"))
+		want["QUEUEBOX_STORAGE"] = server.Environment["QUEUEBOX_STORAGE"]
+		require.Equal(t, want, server.Environment)
 		require.NotNil(t, database.Healthcheck, profile)
 		query := "SELECT 1"
 		if profile == "mongodb" {
