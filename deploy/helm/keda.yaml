@@ -7,6 +7,7 @@ metadata:
 spec:
   scaleTargetRef:
     name: mail-worker
+  # For a steady stream of short jobs, use 1: demand is mostly 0 while a worker keeps up.
   minReplicaCount: 0
   maxReplicaCount: 20
   triggers:
@@ -16,6 +17,7 @@ spec:
         url: http://queuebox.default.svc:7422/v1/queues/mail/stats
         # The running messages and, unless the queue is paused, those that wait for a worker or for
         # ingestion. It is at least 1 while messages wait for a slot in their group.
+        # A rate limit does not lower it, so give a rate-limited queue a max_in_flight, which does.
         valueLocation: demand
         # The target number of messages per worker pod.
         targetValue: "50"
