@@ -15,9 +15,9 @@ var (
 	// ErrLocked wraps [ErrUnavailable]. The database is healthy, but another session, such as a
 	// client transaction, holds a lock that the call could not acquire in time.
 	ErrLocked = fmt.Errorf("%w: timed out waiting for a lock", ErrUnavailable)
-	// ErrLostRace wraps [ErrUnavailable]. The database is healthy, but concurrent changes defeated
-	// every attempt of the call, as in repeated deadlocks or serialization failures.
-	ErrLostRace = fmt.Errorf("%w: lost a race with a concurrent change", ErrUnavailable)
+	// ErrLostRace wraps [ErrUnavailable]. The database is healthy, but concurrent calls defeated
+	// every attempt of this one, as in repeated deadlocks or serialization failures.
+	ErrLostRace = fmt.Errorf("%w: lost a race with a concurrent call", ErrUnavailable)
 	// ErrReadOnly wraps [ErrUnavailable]. The database responds but cannot commit writes, for
 	// example because it became a standby in a switchover.
 	ErrReadOnly = fmt.Errorf("%w: it does not accept writes", ErrUnavailable)

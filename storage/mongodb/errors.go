@@ -65,7 +65,9 @@ func classify(op string, err error) error {
 		cause = core.ReadOnly(cause)
 	case hasCode(err, codeOutOfDiskSpace):
 		cause = fmt.Errorf("%w: %w", storage.ErrUnavailable, core.DiskFull(cause))
-	case hasCode(err, codeWriteConflict), errors.Is(err, errLeaseEnded):
+	case errors.Is(err, errLeaseEnded):
+		// A write conflict is no such race: those with other transactions have become ErrLocked by
+		// now, and MongoDB reports a full cache with the same code.
 		cause = fmt.Errorf("%w: %w", storage.ErrLostRace, cause)
 	default:
 		cause = fmt.Errorf("%w: %w", storage.ErrUnavailable, cause)

@@ -218,8 +218,9 @@ func (ac *Control) refuseConnection(ctx context.Context) error {
 	err := api.Errorf(api.ReasonPrincipalLimit, "waited %v for a database connection because the principal's other calls hold its share; "+
 		"nothing changed; retry later, make fewer calls at once or raise --max-conns", ac.gate.Wait).With("limit", limit)
 	if gate.From(ctx).HoldsClaims {
-		// Workers retry this error even for one item of a batch, and it does not end a stream.
-		return &storage.CauseError{Err: storage.ErrUnavailable, Cause: err.Message}
+		// Workers retry this error even for one item of a batch, and it does not end a stream. The
+		// call has lost to the principal's own calls, which says nothing about the database.
+		return &storage.CauseError{Err: storage.ErrLostRace, Cause: err.Message}
 	}
 	return err
 }
