@@ -5,10 +5,12 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"reflect"
 	"strconv"
 	"strings"
 
 	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/dns"
 )
 
 const defaultPort = "7420"
@@ -45,6 +47,16 @@ func namesResolver(target string) bool {
 		return false
 	}
 	return resolver.Get(u.Scheme) != nil || len(u.Path) > 1 || u.Host == "" && u.Path == "/"
+}
+
+// dnsResolver returns the resolver for the scheme "dns". If the application has registered its own,
+// that one stays as it is.
+func dnsResolver() resolver.Builder {
+	registered := resolver.Get("dns")
+	if reflect.TypeOf(registered) != reflect.TypeOf(dns.NewBuilder()) { //nolint:staticcheck // the only way to name gRPC's own
+		return registered
+	}
+	return addressesOnly{registered}
 }
 
 // addressesOnly keeps gRPC's DNS resolver from asking for a TXT record with a service config.

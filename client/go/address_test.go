@@ -73,3 +73,11 @@ func TestDial_KeepsTheApplicationsResolverAndItsServiceConfig(t *testing.T) {
 		require.Equal(t, new(7*time.Second), c.conn.GetMethodConfig("/any/Method").Timeout, scheme)
 	}
 }
+
+func TestDial_KeepsARegisteredDNSResolver(t *testing.T) {
+	defer resolver.Register(resolver.Get("dns"))
+	own := manual.NewBuilderWithScheme("dns")
+	resolver.Register(own)
+
+	require.Same(t, own, dnsResolver())
+}

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/resolver"
 )
 
 // DefaultMaxResponseBytes is the default response size limit. It fits the largest payload that a
@@ -141,7 +140,7 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 
 	// gRPC takes the first resolver for a scheme, so the application's must precede this one.
 	options = append(options, s.dial...)
-	return append(options, grpc.WithResolvers(addressesOnly{resolver.Get("dns")})), nil
+	return append(options, grpc.WithResolvers(dnsResolver())), nil
 }
 
 // HTTP/2 flow-control window sizes. Static windows avoid the PING frames that gRPC sends to

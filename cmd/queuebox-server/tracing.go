@@ -19,6 +19,7 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
 	"go.opentelemetry.io/otel/trace"
 	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
 )
 
 // startTracing returns a provider that exports spans by OTLP, or nil if tracing is off. The stop
@@ -45,7 +46,7 @@ func startTracing(ctx context.Context, logger *slog.Logger) (_ trace.TracerProvi
 	}
 	var exporter sdktrace.SpanExporter
 	if protocol == "grpc" {
-		exporter, err = otlptracegrpc.New(ctx)
+		exporter, err = otlptracegrpc.New(ctx, otlptracegrpc.WithDialOption(grpc.WithDisableServiceConfig()))
 	} else {
 		exporter, err = otlptracehttp.New(ctx)
 	}

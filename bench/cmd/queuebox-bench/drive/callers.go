@@ -32,7 +32,7 @@ func dial(address string) ([]stubs, func(), error) {
 	}
 	out := make([]stubs, connections)
 	for i := range out {
-		c, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		c, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableServiceConfig(),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
 		if err != nil {
 			closeAll()
