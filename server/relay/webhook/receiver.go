@@ -22,7 +22,8 @@ import (
 type receiverSpec struct {
 	// Required. How the source authenticates senders.
 	Verify verifySpec `yaml:"verify"`
-	// The maximum number of requests per second on each replica, with a burst of one second's worth.
+	// The maximum number of requests per second on each replica, plus a burst of one second's worth
+	// after a pause.
 	// Requests that fail verification do not count.
 	// Default: No limit.
 	Rate float64 `yaml:"rate"`
