@@ -96,8 +96,10 @@ func TestWorkers_ListsEveryKindOfWorker(t *testing.T) {
 func TestWorkers_ReplicasReportOnlyOnRequest(t *testing.T) {
 	need.Slow(t, "runs the maintenance jobs for over a minute of fake time")
 	replicatest.WithReplicas(t, func(t *testing.T, a, b *replicatest.Replica) {
+		// Reports are written on whole seconds, and must not fall between two of the worker's polls.
+		time.Sleep(500 * time.Millisecond)
 		subscribe(b, "w", 1)
-		time.Sleep(3 * time.Second)
+		time.Sleep(2500 * time.Millisecond)
 		require.Zero(t, b.Store.Calls(faults.PutRecord), "a waiting worker causes no writes")
 		require.Zero(t, a.Store.Calls(faults.GetRecords), "a replica without workers does not poll")
 		for _, wait := range []time.Duration{2 * time.Second, 0, 0} {
