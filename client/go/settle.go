@@ -99,7 +99,7 @@ func (h *Handle) Retry(ctx context.Context, cause error) (Settled, error) {
 
 func (h *Handle) retry(ctx context.Context, reasonCode, text string, delay time.Duration) (Settled, error) {
 	req := &queueboxv1.RetryRequest{
-		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, ReasonCode: reasonCode, Error: wireText(text),
+		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, ReasonCode: reasonCode, Error: errtext.OfFailure(text),
 	}
 	if delay != 0 {
 		req.DelayMs = compat.New(max(milliseconds(delay), 0))
@@ -115,7 +115,8 @@ func (h *Handle) DeadLetter(ctx context.Context, reasonCode string, cause error)
 
 func (h *Handle) deadLetter(ctx context.Context, reasonCode, errText string) (Settled, error) {
 	req := &queueboxv1.DeadLetterRequest{
-		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, ReasonCode: wireText(reasonCode), Error: wireText(errText),
+		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token,
+		ReasonCode: wireText(reasonCode), Error: errtext.OfFailure(errText),
 	}
 	return h.settle(ctx, "dead-letter", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_DeadLetter{DeadLetter: req}})
 }

@@ -13,7 +13,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -43,9 +42,8 @@ const (
 
 // These limits are listed in docs/reference/errors.md.
 const (
-	maxErrorBytes = 2000
-	maxNameBytes  = 255
-	maxDelay      = 10 * 365 * 24 * time.Hour
+	maxNameBytes = 255
+	maxDelay     = 10 * 365 * 24 * time.Hour
 )
 
 // Work performs the writes that commit with the settlement. It must pass ctx, which carries the
@@ -83,7 +81,7 @@ func Retry(ctx context.Context, db *mongo.Database, h *queuebox.Handle, cause er
 		return settleFake(ctx, db, h, clienttx.Retry(decision.ForRetry(cause)), work)
 	}
 	d := decision.ForRetry(cause)
-	mark := bson.M{"mark.action": actionRetry, "mark.error": truncate(d.Text)}
+	mark := bson.M{"mark.action": actionRetry, "mark.error": errtext.OfFailure(d.Text)}
 	if d.Delay != 0 {
 		mark["mark.delayMs"] = milliseconds(d.Delay)
 	}
@@ -99,7 +97,8 @@ func DeadLetter(ctx context.Context, db *mongo.Database, h *queuebox.Handle, rea
 	if clienttx.IsFake(h) {
 		return settleFake(ctx, db, h, clienttx.DeadLetter(reasonCode, errtext.Describe(cause)), work)
 	}
-	return settle(ctx, db, h, bson.M{"mark.action": actionDeadLetter, "mark.reasonCode": reasonCode, "mark.error": truncate(errtext.Describe(cause))}, work)
+	text := errtext.OfFailure(errtext.Describe(cause))
+	return settle(ctx, db, h, bson.M{"mark.action": actionDeadLetter, "mark.reasonCode": reasonCode, "mark.error": text}, work)
 }
 
 // settleFake settles a handle of package queueboxtest. The transaction contains only work.
@@ -253,10 +252,6 @@ func decode(text string) []byte {
 		return nil
 	}
 	return data
-}
-
-func truncate(text string) string {
-	return strings.ToValidUTF8(text[:min(len(text), maxErrorBytes)], "")
 }
 
 func milliseconds(d time.Duration) int64 {

@@ -56,6 +56,18 @@ func everySettlement(t *testing.T, w *fixture) {
 	}
 }
 
+// Rules: K19
+func TestSettle_RetryWithoutACauseHasAnErrorText(t *testing.T) {
+	onAllEngines(t, func(t *testing.T, w *fixture) {
+		w.put(t)
+		silent := action{kind: "retry", retry: queuebox.RetryAfter(errors.New(""), 0)}
+		_, err := w.settle(t.Context(), w.claim(t, time.Minute), silent, insert(0))
+		require.NoError(t, err)
+
+		require.NotEmpty(t, w.claim(t, time.Minute).Message().LastError)
+	})
+}
+
 // Rules: S14
 func TestSettle_CancelledHandleSettlesWithItsOwnContext(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {

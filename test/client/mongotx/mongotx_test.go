@@ -357,6 +357,7 @@ func (f *fixture) flow(t *testing.T) {
 		[]string{stored.GetOrderingKey(), stored.GetGroupKey(), stored.GetBatchKey(), stored.GetBatchQueue()})
 	_, err := mongotx.DeadLetter(t.Context(), f.db, member, "", nil, nil)
 	require.NoError(t, err)
+	require.NotEmpty(t, f.message(t, member).GetLastError(), "K19: every failure has an error text")
 	require.Equal(t, "callback", string(f.claim(t, time.Minute).Message().Payload))
 
 	// The replacement is due at once only if the maximum delay counts from the first message.

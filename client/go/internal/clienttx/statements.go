@@ -190,12 +190,12 @@ func Complete() Mark { return Mark{action: actionComplete} }
 
 // Retry schedules a message for redelivery.
 func Retry(d decision.Decision) Mark {
-	return Mark{action: actionRetry, delay: d.Delay, errText: errtext.Clean(d.Text, errtext.MaxBytes)}
+	return Mark{action: actionRetry, delay: d.Delay, errText: errtext.OfFailure(d.Text)}
 }
 
 // DeadLetter dead-letters a message.
 func DeadLetter(reasonCode, errText string) Mark {
-	return Mark{action: actionDeadLetter, reasonCode: reasonCode, errText: errtext.Clean(errText, errtext.MaxBytes)}
+	return Mark{action: actionDeadLetter, reasonCode: reasonCode, errText: errtext.OfFailure(errText)}
 }
 
 // settle returns the statement that settles a claim. Except on SQLite, it returns the outcome row.

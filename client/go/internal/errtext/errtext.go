@@ -2,6 +2,7 @@
 package errtext
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"runtime"
@@ -19,6 +20,12 @@ func Clean(s string, limit int) string {
 		s = strings.ToValidUTF8(s[:limit], "") // drop a split character
 	}
 	return s
+}
+
+// OfFailure returns the text to store for a failed attempt. It is never empty, because a worker
+// takes a message without a last error for one that crashed its process (K19).
+func OfFailure(s string) string {
+	return cmp.Or(Clean(s, MaxBytes), "failed without an error text")
 }
 
 // Describe returns "Type: message" for err, and a "caused by" line for each error that it wraps.

@@ -80,8 +80,9 @@ class Outcome:
             request.result = self.result
         if self.follow_ups:
             request.follow_ups.extend(self.follow_ups)
-        if self.error:
-            request.error = sanitize(self.error)
+        if self.action in (Action.RETRY, Action.DEAD_LETTER):
+            # Without a last error, the message would look as if it had crashed its worker (K19).
+            request.error = sanitize(self.error) or "failed without an error text"
         if self.result_error:
             request.result_error = sanitize(self.result_error)
         if self.unhandled_error:

@@ -17,6 +17,9 @@ const maxBytes = 2 << 20;
 /** After this time, a request no longer delays the next one. It may be waiting for a row lock. */
 const slowRequestMs = 200;
 
+/** Without a last error, a failed message would look as if it had crashed its worker (K19). */
+const noErrorText = "failed without an error text";
+
 interface Pending {
   lease: Lease;
   settlement: Settlement;
@@ -146,9 +149,12 @@ function toItem({ lease, settlement: s }: Pending): MessageInitShape<typeof pb.S
     case "complete":
       return { action: { case: "complete", value } };
     case "dead-letter":
-      return { action: { case: "deadLetter", value } };
-    case "retry":
+      return { action: { case: "deadLetter", value: { ...value, error: s.error || noErrorText } } };
+    case "retry": {
+      const retry = { ...value, error: s.error || noErrorText, delayMs: toInt64(s.delayMs) };
+      return { action: { case: "retry", value: retry } };
+    }
     case "release":
-      return { action: { case: s.type, value: { ...value, delayMs: toInt64(s.delayMs) } } };
+      return { action: { case: "release", value: { ...value, delayMs: toInt64(s.delayMs) } } };
   }
 }

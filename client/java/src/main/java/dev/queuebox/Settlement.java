@@ -43,6 +43,12 @@ sealed interface Settlement {
     return new Retry(Errors.report(Errors.describe(failure), failure, true), null);
   }
 
+  /** Without a last error, a failed message would look as if it had crashed its worker (K19). */
+  private static String failureText(String error) {
+    String text = Errors.sanitize(error, MAX_ERROR_BYTES);
+    return text.isEmpty() ? "failed without an error text" : text;
+  }
+
   /** The result error is empty unless the result was dropped. */
   record Complete(ByteString result, String resultError, List<EnqueueRequest> followUps)
       implements Settlement {
@@ -83,7 +89,7 @@ sealed interface Settlement {
 
     @Override
     public SettleItem toItem(Lease lease, Tracing tracing) {
-      var request = RetryRequest.newBuilder().setError(Errors.sanitize(error, MAX_ERROR_BYTES));
+      var request = RetryRequest.newBuilder().setError(failureText(error));
       request.setReasonCode(reasonCode);
       if (delayMs != null) {
         request.setDelayMs(delayMs);
@@ -103,7 +109,7 @@ sealed interface Settlement {
     public SettleItem toItem(Lease lease, Tracing tracing) {
       var request = DeadLetterRequest.newBuilder();
       request.setReasonCode(Errors.sanitize(reasonCode, MAX_REASON_CODE_BYTES));
-      request.setError(Errors.sanitize(error, MAX_ERROR_BYTES));
+      request.setError(failureText(error));
       request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
       return SettleItem.newBuilder().setDeadLetter(request).build();
     }
