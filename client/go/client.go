@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/isolation"
 	"github.com/queuebox/queuebox/client/go/internal/private"
 	"github.com/queuebox/queuebox/client/go/internal/throttle"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -25,7 +26,7 @@ import (
 // for concurrent use.
 //
 // Use one Client per process. Workers that share a Client have their lease renewals batched
-// together, and never run two handlers for the same message at once.
+// together, never run two handlers for the same message at once, and isolate crashes together.
 type Client struct {
 	privateAPI
 
@@ -60,6 +61,8 @@ type Client struct {
 	// running handler returns.
 	runningMu sync.Mutex
 	running   map[runningKey]chan struct{}
+	// suspects is shared by all workers, because a crash ends them all (K19).
+	suspects isolation.Limit
 
 	heartbeat    *heartbeat
 	settler      *settler

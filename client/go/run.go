@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
+	"github.com/queuebox/queuebox/client/go/internal/isolation"
 	"github.com/queuebox/queuebox/client/go/internal/stuck"
 )
 
@@ -121,61 +122,135 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 // runningKey identifies a message in Client.running.
 type runningKey struct{ queue, id string }
 
-// startJob handles and settles h on a new goroutine, and frees its concurrency slot if it has one.
-// If ctx is done, the message is released without running the handler.
-func (r *run) startJob(ctx context.Context, h *Handle, holdsSlot bool) {
-	stopping := ctx.Err() != nil
-	// Give the handler its own context instead of h.Context(). The worker must be able to cancel
+// startJobs handles and settles each message of one claim on a goroutine of its own. The first
+// reserved of them have a concurrency slot already. If ctx is done, no handler runs.
+func (r *run) startJobs(ctx context.Context, handles []*Handle, reserved int) {
+	// A suspect can kill the process at once, so it waits until the refused ones are released (K19).
+	var releases sync.WaitGroup
+	releases.Add(1)
+	defer releases.Done()
+
+	for i, h := range handles {
+		j := r.newJob(ctx, h, i < reserved || r.extraSlot(ctx))
+		stopping := ctx.Err() != nil
+		var delay time.Duration
+		if _, handled := r.findRoute(h); handled && isolation.IsSuspect(h.message.Attempt, h.message.LastError) {
+			j.place, delay = r.client.suspects.Admit(j.ctx)
+		}
+		refused := delay > 0
+		if refused {
+			releases.Add(1)
+		}
+
+		compat.Go(&r.tasks, func() {
+			defer r.endJob(j)
+			switch {
+			case refused:
+				defer releases.Done()
+				r.release(h, delay)
+			case stopping, j.place != nil && !awaitReleases(ctx, h, &releases):
+				r.release(h, 0)
+			default:
+				r.runJob(j)
+			}
+		})
+	}
+}
+
+// awaitReleases waits until the releases have ended or the claim of h has. It returns false if the
+// worker stops first.
+func awaitReleases(ctx context.Context, h *Handle, releases *sync.WaitGroup) bool {
+	select {
+	case <-whenDone(releases):
+	case <-h.ctx.Done():
+	case <-ctx.Done():
+		return false
+	}
+	return true
+}
+
+// job is one delivery, from its claim to its settlement.
+type job struct {
+	handle *Handle
+	// ctx is the handler's context. It is not the handle's, because the worker must be able to cancel
 	// the handler without ending the claim, and a handler that settles the message itself must be
 	// able to continue afterward.
-	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	watch := r.stuck.Watch(h.message.ID)
+	ctx    context.Context //nolint:containedctx // spans the job's lifetime, not one call
+	cancel context.CancelCauseFunc
+	watch  *stuck.Watch
+	// place is set if the message is a suspect that may run.
+	place     *isolation.Place
+	holdsSlot bool
+	returned  bool // whether the handler has returned
+}
+
+// newJob registers a job. The caller must pass it to endJob.
+func (r *run) newJob(ctx context.Context, h *Handle, holdsSlot bool) *job {
+	j := &job{handle: h, watch: r.stuck.Watch(h.message.ID), holdsSlot: holdsSlot}
+	j.ctx, j.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	interrupt := func(cause error) {
-		cancel(cause)
-		watch.Cancelled()
+		j.cancel(cause)
+		j.watch.Cancelled()
 	}
 	h.attachHandler(interrupt)
+
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.handlerCancels[h] = interrupt
-	r.mu.Unlock()
-	compat.Go(&r.tasks, func() {
-		returned := false
-		defer func() {
-			watch.Returned()
-			h.abandon(errAbandoned)
-			cancel(nil)
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			delete(r.handlerCancels, h)
-			if returned {
-				holdsSlot = r.settling > r.config.Concurrency
-				r.settling--
-			}
-			if holdsSlot {
-				<-r.slots
-			}
-		}()
-		if stopping {
-			r.release(h, 0)
-			return
-		}
-		unlock, ok := r.acquire(h)
-		if !ok {
-			return
-		}
-		defer unlock()
-		if h.confirm(r.handlerCtx) { //nolint:contextcheck // only shutdown ends the wait
-			began := now()
-			r.attempt(ctx, h, func() {
-				watch.Returned() // a slow settlement is not a stuck handler
-				r.handlerTime.Store(int64(now().Sub(began)))
-				returned = true
-				r.overlap()
-			})
-		} else if !h.done() {
+	return j
+}
+
+// runJob runs the handler and settles the message, once no earlier handler of that message runs
+// (K8) and enough of the lease is left (K2).
+func (r *run) runJob(j *job) {
+	h := j.handle
+	unlock, ok := r.acquire(h)
+	if !ok {
+		return
+	}
+	defer unlock()
+
+	if !h.confirm(r.handlerCtx) {
+		if !h.done() {
 			r.release(h, 0)
 		}
+		return
+	}
+	if j.place != nil && j.place.Warn {
+		r.logger.WarnContext(j.ctx, "starting a message that may have crashed a worker", h.logArgs()...)
+	}
+
+	began := now()
+	r.attempt(j.ctx, h, func() {
+		j.returned = true
+		j.watch.Returned() // a slow settlement is not a stuck handler
+		if j.place != nil {
+			j.place.Leave(true)
+		}
+		r.handlerTime.Store(int64(now().Sub(began)))
+		r.overlap()
 	})
+}
+
+// endJob gives up the claim if it is still unsettled, and frees whatever the job holds.
+func (r *run) endJob(j *job) {
+	j.watch.Returned()
+	j.handle.abandon(errAbandoned)
+	j.cancel(nil)
+	if j.place != nil && !j.returned {
+		j.place.Leave(false)
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.handlerCancels, j.handle)
+	if j.returned {
+		j.holdsSlot = r.settling > r.config.Concurrency
+		r.settling--
+	}
+	if j.holdsSlot {
+		<-r.slots
+	}
 }
 
 // overlap frees the slot of a handler that has returned, so that the next claim overlaps with its

@@ -66,6 +66,10 @@ func (w *Worker) Use(middleware ...Middleware) {
 // worker waits up to 30 seconds for that handler to finish. If the handler is still running then,
 // the worker puts the message back in the queue.
 //
+// A message on its third or a later attempt without a last error may have crashed a worker. The
+// client starts by running one such message at a time, and puts the others back in the queue for up to
+// a minute without counting the attempt.
+//
 // A message can be processed more than once. Deduplicate external side effects by Message.ID, or by
 // Message.Queue and Message.IdempotencyKey.
 func (w *Worker) Run(ctx context.Context) error {

@@ -46,9 +46,7 @@ func (r *run) poll(ctx context.Context) error {
 		for range free - len(handles) {
 			<-r.slots
 		}
-		for i, h := range handles {
-			r.startJob(ctx, h, i < free || r.extraSlot(ctx))
-		}
+		r.startJobs(ctx, handles, free)
 		// Reset the failure counts if the call succeeded or lasted at least minHealthyAge. The
 		// server rejects a bad credential at once, so a long call presumably began with a valid
 		// credential. If that credential expired during the call, the rejection starts a new

@@ -371,7 +371,7 @@ func TestWorker_DeliveryDuringShutdownIsReleased(t *testing.T) {
 		h := claimN(t, c, 1)[0]
 		r.slots <- struct{}{}
 		cancel()
-		r.startJob(ctx, h, true)
+		r.startJobs(ctx, []*Handle{h}, 1)
 		r.tasks.Wait()
 		require.False(t, handled.Load())
 		require.Len(t, f.seen("release"), 1)
