@@ -16,7 +16,9 @@ from ._codes import Code, ErrorReason
 from ._enums import Action
 from ._errors import QueueBoxError, unusable
 from ._handler import NOT_COMMITTED, Handler, drop_result, invalid_follow_up, timed_out
+from ._isolation import is_suspect
 from ._job import Job
+from ._logs import FLUSH_TIMEOUT, log_thread
 from ._processes import ProcessRunner, pickle_handler
 from ._renewer import MAX_BATCH
 from ._runners import Assignment, TaskRunner, ThreadRunner
@@ -70,6 +72,9 @@ class Consumer:
         self._running: dict[Job[Any], Claim] = {}
         # The timeouts of the jobs that have no outcome yet.
         self._deadlines: dict[Job[Any], asyncio.TimerHandle] = {}
+        # The suspects that may run but have not started, and those that are being released (K19).
+        self._admitted: set[Claim] = set()
+        self._refused: set[Claim] = set()
         self._settling = 0
         self._waits_for_room = True
         self._changed = asyncio.Event()
@@ -98,7 +103,7 @@ class Consumer:
                 await self._change()
             count, lease_ms = min(self._free_slots(), MAX_BATCH), self._shared.get("lease", 0)
             name, observe = self._queue.name, self._observe
-            self._start(await self._core.claim(name, count, lease_ms, wait, math.inf, observe))
+            self._receive(await self._core.claim(name, count, lease_ms, wait, math.inf, observe))
             wait = MAX_WAIT
 
     def _check_timeout(self, handler: Handler, job: Job[Any]) -> None:
@@ -137,6 +142,8 @@ class Consumer:
 
     async def drain(self) -> None:
         """Waits for handlers and settlements. It signals at 80% and releases at 90%."""
+        self._release_unstarted()
+
         loop = self._core.runtime.loop
         timers = (
             loop.call_later(0.8 * self._stop_timeout, self._signal_shutdown),
@@ -149,6 +156,7 @@ class Consumer:
 
     def close(self) -> None:
         """Stops the runner and releases the messages of unfinished handlers."""
+        self._release_unstarted()
         self._collect()
         self._signal_shutdown()
         for runner in set(self._runners.values()):
@@ -158,6 +166,10 @@ class Consumer:
                 log.warning("releasing %r, because its handler did not stop in time", job)
             self._decide(job, Outcome(Action.RELEASE))
         self._changed.set()
+
+    def _release_unstarted(self) -> None:
+        while self._admitted:
+            self._skip(self._admitted.pop())
 
     def _signal_shutdown(self) -> None:
         self._waits_for_room = False
@@ -174,27 +186,64 @@ class Consumer:
 
     def _free_slots(self) -> int:
         # Claims overlap with settlements, but stop if the settlements fall behind.
-        concurrency = self._concurrency
-        return concurrency - len(self._running) - max(self._settling - concurrency, 0)
+        concurrency, held = self._concurrency, len(self._running) + len(self._admitted)
+        return concurrency - held - max(self._settling - concurrency, 0)
 
     async def _change(self) -> None:
         self._changed.clear()
         await self._changed.wait()
 
-    def _handler(self, task: str | None) -> Handler | None:
-        if task:
+    def _handler(self, claim: Claim) -> Handler | None:
+        if task := claim.message.attributes.get(TASK_ATTRIBUTE):
             return self._handlers.get(task) or self._handlers.get(ANY_TASK)
         return self._handlers.get(None)
+
+    def _receive(self, claims: list[Claim]) -> None:
+        """Starts the messages of one Claim response, except for the suspects that must wait."""
+        ordinary, admitted, refused = [], [], set()
+        for claim in claims:
+            if not is_suspect(claim) or not self._handler(claim):
+                ordinary.append(claim)
+            elif delay_ms := self._core.isolation.admit(claim):
+                refused.add(claim)
+                self._refused.add(claim)
+                self._settle(claim, Outcome(Action.RELEASE, delay_ms=delay_ms))
+            else:
+                admitted.append(claim)
+
+        self._start(ordinary)
+        if admitted:
+            self._admitted.update(admitted)
+            self._core.runtime.spawn(self._start_suspects(admitted, refused))
+
+    async def _start_suspects(self, suspects: list[Claim], refused: set[Claim]) -> None:
+        """Lets the releases and the warnings go first, because a suspect can kill the process."""
+        while refused & self._refused:
+            await self._change()
+
+        for claim in self._admitted.intersection(suspects):
+            self._core.isolation.warn(claim)
+        await log_thread.flush_async(monotonic() + FLUSH_TIMEOUT)
+
+        # A stop may have released them meanwhile.
+        suspects = [claim for claim in suspects if claim in self._admitted]
+        self._admitted.difference_update(suspects)
+        self._start(suspects)
+
+    def _skip(self, claim: Claim, delay_ms: int | None = None) -> None:
+        """Releases a message without running its handler."""
+        self._core.isolation.leave(claim, returned=False)
+        self._settle(claim, Outcome(Action.RELEASE, delay_ms=delay_ms))
 
     def _start(self, claims: list[Claim]) -> None:
         batches: dict[ThreadRunner | TaskRunner, list[Assignment]] = {}
         post = self._core.runtime.post
         for claim in claims:
             if (claim.queue, claim.id) in self._core.running:
-                self._settle(claim, Outcome(Action.RELEASE, delay_ms=1000))
+                self._skip(claim, delay_ms=1000)
                 continue
-            task = claim.message.attributes.get(TASK_ATTRIBUTE)
-            if not (handler := self._handler(task)):
+            if not (handler := self._handler(claim)):
+                task = claim.message.attributes.get(TASK_ATTRIBUTE)
                 what = f'task "{task}"' if task else "messages without a task"
                 error = f"no handler for {what}"
                 self._settle(claim, Outcome(Action.RELEASE, unhandled_error=error))
@@ -230,6 +279,7 @@ class Consumer:
             claim = self._running.pop(job)
             claim.cancellation._observer = None
             self._core.running.discard((claim.queue, claim.id))
+            self._core.isolation.leave(claim, returned=claim.started)
             if job in self._stuck_jobs:
                 self._stuck_jobs.remove(job)
                 self.stuck = None
@@ -263,6 +313,7 @@ class Consumer:
             self._core.runtime.loop.call_later(1, self._submit, claim, outcome, retries + 1)
             return
         self._settling -= 1
+        self._refused.discard(claim)
         self._changed.set()
         error_type = outcome.error_type
         if error and not (claim.detached and error.reason is ErrorReason.CLAIM_SETTLED):

@@ -25,6 +25,7 @@ from ._errors import (
     enum_name,
     unusable,
 )
+from ._isolation import Isolation
 from ._renewer import Renewer
 from ._runtime import log, resolve
 from ._settler import Settler
@@ -63,6 +64,8 @@ class Core:
         self.settler = Settler(transport, self.renewer, tracer)
         # The queue and ID of each message whose handler is running, in any worker (K8).
         self.running: set[tuple[str, str]] = set()
+        # All workers share it, because a crash ends them all.
+        self.isolation = Isolation()
         self._sql = sql
         self._generate_keys = generate_keys
         self._unknown_queues: set[str] = set()
