@@ -6,6 +6,7 @@ import { declareQueue, type QueueSettings } from "./declare.js";
 import { errorReport, errorText, type Status } from "./errors.js";
 import type { Handle } from "./handle.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
+import { Isolation, isSuspect } from "./isolation.js";
 import { JobState } from "./job.js";
 import { anyTask, taskAttribute } from "./message.js";
 import type { Task } from "./queue.js";
@@ -36,6 +37,8 @@ interface Route {
 
 /** The messages whose handlers are running. All workers share the set, as K8 requires. */
 const running = new Set<string>();
+/** All workers share it too, because a crash ends them all. */
+const isolation = new Isolation();
 const redeliveryDelayMs = 1000;
 
 /** @internal Claims the messages of one queue and runs their handlers. */
@@ -127,12 +130,34 @@ export class Consumer {
       const maxMessages = Math.min(this.#freeSlots, 1000);
       const request = { ...params, maxMessages, probe: !this.answered };
       const handles = await this.client.thread.claim(request, signal, onHealth);
-      for (const handle of handles) this.handles.add(handle);
-      this.client.thread.startEach(
-        handles,
-        (handle) => void this.#occupySlot(handle, signal, origin),
+      this.#receive(handles, (ready) =>
+        this.client.thread.startEach(
+          ready,
+          (handle) => void this.#occupySlot(handle, signal, origin),
+        ),
       );
     }
+  }
+
+  /** Starts the messages of one claim, except for the suspects that must wait (K19). */
+  #receive(handles: Handle[], start: (ready: Handle[]) => void): void {
+    const ordinary: Handle[] = [];
+    const admitted: Handle[] = [];
+    const releases: Promise<void>[] = [];
+    for (const handle of handles) {
+      this.handles.add(handle);
+      if (!isSuspect(handle) || !this.#route(handle)) {
+        ordinary.push(handle);
+        continue;
+      }
+      const delayMs = isolation.admit(handle);
+      if (delayMs === 0) admitted.push(handle);
+      else releases.push(handle.finish({ type: "release", delayMs }).then(() => this.#end(handle)));
+    }
+
+    start(ordinary);
+    // A suspect can kill the process at once, so the releases go first.
+    if (admitted.length > 0) void Promise.all(releases).then(() => start(admitted));
   }
 
   /** Waits until all slots are free. Call it after `claim` has finished. */
@@ -150,19 +175,24 @@ export class Consumer {
     return new Promise((resolve) => (this.#onFree = resolve));
   }
 
+  #route({ info }: Handle): Route | undefined {
+    const name = info.attributes[taskAttribute] || undefined;
+    return this.#routes.get(name) ?? (name ? this.#routes.get(anyTask) : undefined);
+  }
+
   async #occupySlot(handle: Handle, stopping: AbortSignal, origin: AsyncResource): Promise<void> {
     const key = `${handle.info.id} ${handle.info.queue}`;
-    const name = handle.info.attributes[taskAttribute] || undefined;
-    const route = this.#routes.get(name) ?? (name ? this.#routes.get(anyTask) : undefined);
+    const route = this.#route(handle);
     if (!(await handle.ready()) || stopping.aborted) {
-      await handle.finish({ type: "release" });
+      await this.#skip(handle);
     } else if (!route) {
       // During a deployment, another worker may know the task.
-      const which = name === undefined ? "messages without a task" : `task ${JSON.stringify(name)}`;
+      const name = handle.info.attributes[taskAttribute];
+      const which = name ? `task ${JSON.stringify(name)}` : "messages without a task";
       this.client.log("warn", `queue "${this.queue}" has no handler for ${which}`, "releasing");
       await handle.finish({ type: "release", unhandledError: `no handler for ${which}` });
     } else if (running.has(key)) {
-      await handle.finish({ type: "release", delayMs: redeliveryDelayMs });
+      await this.#skip(handle, redeliveryDelayMs);
     } else {
       try {
         await origin.runInAsyncScope(() =>
@@ -170,9 +200,20 @@ export class Consumer {
         );
       } catch (error) {
         // The claim has already ended, unless the tracer itself failed.
+        isolation.leave(handle, false);
         await handle.finish({ type: "retry", error: errorText(error) });
       }
     }
+    this.#end(handle);
+  }
+
+  /** Releases a message without running its handler. */
+  #skip(handle: Handle, delayMs?: number): Promise<void> {
+    isolation.leave(handle, false);
+    return handle.finish({ type: "release", delayMs });
+  }
+
+  #end(handle: Handle): void {
     this.handles.delete(handle);
     this.#settling.delete(handle);
     this.#onFree();
@@ -187,6 +228,7 @@ export class Consumer {
       stuckTimer = setTimeout(() => this.#markStuck(handle), this.stopTimeoutMs).unref();
     };
     if (handle.cause) handle.onCancel();
+    if (isSuspect(handle)) isolation.warn(handle);
     running.add(key);
     this.running++;
     const { kind, action, thrown } = await execute(
@@ -201,6 +243,7 @@ export class Consumer {
     this.#stuck.delete(handle);
     this.running--;
     running.delete(key);
+    isolation.leave(handle, true);
     this.#settling.add(handle);
     this.#onFree();
 
