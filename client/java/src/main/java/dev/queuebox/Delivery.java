@@ -21,11 +21,14 @@ final class Delivery implements Runnable {
   private final long timeoutMs;
   private final Poller poller;
   private final AtomicBoolean decided = new AtomicBoolean();
-  private final CompletableFuture<Void> settled = new CompletableFuture<>();
+  final CompletableFuture<Void> settled = new CompletableFuture<>();
   private final long createTime = Threads.now();
   private volatile long startTime = Long.MAX_VALUE;
 
   volatile boolean running;
+
+  /** For a suspect that may run, the releases that must end before it starts (K19). Else null. */
+  volatile CompletableFuture<Void> releases;
 
   /** The thread that the executor gave this job, or null. */
   volatile Thread thread;
@@ -42,18 +45,28 @@ final class Delivery implements Runnable {
   @Override
   public void run() {
     thread = Thread.currentThread();
+    if (releases != null) {
+      CompletableFuture.anyOf(releases, lease.signal.future()).join();
+    }
+
     if (!lease.confirm() || lease.signal.cause() != null) {
       skip(0); // The job was lost or cancelled while it waited. A lost one is not settled.
     } else if (!client.running.add(lease.id())) {
       log.debug("releasing {}: its previous handler is still running", lease);
       skip(REDELIVERY_DELAY_MS);
     } else {
+      if (releases != null && client.isolation.shouldWarn()) {
+        log.warn("starting {}, which may have crashed a worker", lease);
+      }
+
       startTime = Threads.now();
       try (var span = client.tracing.startProcess(lease.message)) {
         running = true;
         Route.Result result = route.invoke(lease);
         running = false;
         client.running.remove(lease.id());
+        leave(true);
+
         if (decide()) {
           logFailure(result);
           settle(result.settlement());
@@ -72,6 +85,7 @@ final class Delivery implements Runnable {
   }
 
   void skip(Settlement release) {
+    leave(false);
     if (decide()) {
       settle(release);
     }
@@ -114,6 +128,12 @@ final class Delivery implements Runnable {
 
   boolean runsOnCurrentThread() {
     return lease.signal.attachedToCurrentThread();
+  }
+
+  private void leave(boolean handlerReturned) {
+    if (releases != null) {
+      client.isolation.leave(lease.signal, handlerReturned);
+    }
   }
 
   private boolean decide() {

@@ -5,12 +5,14 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import com.google.common.util.concurrent.RateLimiter;
 import dev.queuebox.v1.DeclareQueueRequest;
 import dev.queuebox.v1.ProducerServiceGrpc;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -156,7 +158,34 @@ final class Poller {
     // Register every delivery first, so that a stop releases them even if the executor blocks.
     var batch = leases.stream().map(this::newDelivery).toList();
     deliveries.addAll(batch);
-    batch.forEach(this::execute);
+    isolate(batch).forEach(this::execute);
+  }
+
+  /** Releases the suspects that may not run (K19), and returns the other deliveries. */
+  private List<Delivery> isolate(List<Delivery> batch) {
+    var kept = new ArrayList<Delivery>();
+    var admitted = new ArrayList<Delivery>();
+    var releases = new ArrayList<CompletableFuture<Void>>();
+    for (Delivery delivery : batch) {
+      if (delivery.route == null || !Isolation.isSuspect(delivery.lease)) {
+        kept.add(delivery);
+        continue;
+      }
+      long delayMs = client.isolation.admit(delivery.lease.signal);
+      if (delayMs == 0) {
+        admitted.add(delivery);
+      } else {
+        delivery.skip(delayMs);
+        releases.add(delivery.settled);
+      }
+    }
+
+    // A suspect can kill the process at once, so the releases go first.
+    for (Delivery suspect : admitted) {
+      suspect.releases = CompletableFuture.allOf(releases.toArray(CompletableFuture[]::new));
+      kept.add(suspect);
+    }
+    return kept;
   }
 
   private Delivery newDelivery(Lease lease) {

@@ -39,6 +39,9 @@ public final class QueueBox implements AutoCloseable {
   /** IDs of the messages whose handlers are running (K8). */
   final Set<String> running = ConcurrentHashMap.newKeySet();
 
+  /** All workers share it, because a crash ends them all. */
+  final Isolation isolation = new Isolation(Threads::now);
+
   private QueueBox(Builder options) {
     transport = new Transport(options);
     tracing = options.tracing;
