@@ -29,6 +29,9 @@ var scenarios = []struct {
 	run    func(*scenario)
 	defect func(*scenario) defect
 }{
+	{"CrashLoop", parallel, crashLoop, seesNoSuspects},
+	{"ManySuspects", parallel, manySuspects, runsOneSuspectForever},
+	{"OrdinaryFailures", parallel, ordinaryFailures, reportsFailuresWithoutText},
 	{"Shutdown", parallel, shutdown, countsInterruptedAttempt},
 	{"ShutdownDuringClaim", parallel, shutdownDuringClaim, discardsDelivery},
 	{"RepeatedSIGTERM", parallel, repeatedSignal("TERM"), exitsOnSecondSignal},

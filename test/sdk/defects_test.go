@@ -540,3 +540,19 @@ func hidesPause(*scenario) defect {
 func storesNull(*scenario) defect {
 	return defect{failure: "stores none", wire: each(func(r *pb.CompleteRequest) { r.Result = []byte("null") })}
 }
+
+func seesNoSuspects(*scenario) defect {
+	return defect{failure: "a crash kills no other message", wire: each(func(m *pb.Message) { m.LastError = "hidden" })}
+}
+
+func runsOneSuspectForever(*scenario) defect {
+	return defect{failure: "the limit on suspects grows", command: func(c obj) {
+		if queues, ok := c["queues"].([]obj); ok {
+			queues[0]["concurrency"] = 1
+		}
+	}}
+}
+
+func reportsFailuresWithoutText(*scenario) defect {
+	return defect{failure: "a message that has failed is no suspect", wire: each(func(r *pb.RetryRequest) { r.Error = "" })}
+}

@@ -38,10 +38,13 @@ func (s *scenario) requireEverySetting(rule string) {
 
 // awaitLog waits for a log line that contains all the words.
 func (d *driver) awaitLog(words ...string) {
-	d.s.until("a log line with "+strings.Join(words, " and "), func() bool {
-		return slices.ContainsFunc(strings.Split(d.log(), "\n"), func(line string) bool {
-			return !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(line, word) })
-		})
+	d.s.until("a log line with "+strings.Join(words, " and "), func() bool { return d.logged(words...) })
+}
+
+// logged reports whether one line of the log has all the words.
+func (d *driver) logged(words ...string) bool {
+	return slices.ContainsFunc(strings.Split(d.log(), "\n"), func(line string) bool {
+		return !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(line, word) })
 	})
 }
 

@@ -161,6 +161,11 @@ func (d *driver) runSteps(ctx context.Context, job *queuebox.Job[[]step]) (any, 
 			return nil, errors.New(invalidText)
 		case "panic":
 			return nil, (*os.PathError)(nil)
+		case "crash":
+			self, err := os.FindProcess(os.Getpid())
+			check(err)
+			check(self.Kill())
+			select {}
 		case "reject":
 			return nil, queuebox.Reject(s.Code, errors.New(s.Text))
 		case "retry_after":

@@ -10,6 +10,7 @@ import inspect
 import json
 import logging
 import os
+import signal
 import sys
 import threading
 import time
@@ -260,6 +261,8 @@ async def handle(echo: bool, isolated: bool, task: str | None, job: queuebox.Job
                     raise RuntimeError(INVALID_TEXT)
                 case "panic":
                     raise SystemExit(3)
+                case "crash":
+                    os.kill(os.getpid(), signal.SIGKILL)
                 case "reject":
                     raise queuebox.Reject(step["code"], step["text"])
                 case "retry_after":

@@ -301,6 +301,8 @@ async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => v
         throw new Error(invalidText);
       case "panic":
         throw null as unknown;
+      case "crash":
+        return process.kill(process.pid, "SIGKILL");
       case "reject":
         throw new qb.Reject(step.code, step.text);
       case "retry_after":

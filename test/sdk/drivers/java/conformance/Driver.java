@@ -420,6 +420,7 @@ public final class Driver {
                 text(s, "text"), s.has("cause") ? new IOException(text(s, "cause")) : null);
         case "throw_invalid" -> throw new IOException(INVALID_TEXT);
         case "panic" -> throw new StackOverflowError();
+        case "crash" -> Runtime.getRuntime().halt(137);
         case "reject" -> throw new RejectException(text(s, "code"), text(s, "text"));
         case "retry_after" -> throw new RetryAfterException(millis(s.path("ms")), text(s, "text"));
         case "snooze" -> throw new SnoozeException(millis(s.path("ms")));
