@@ -197,7 +197,7 @@ func (d *diagnosis) explainReleases() {
 	_, _, stuck := recurring(d.recent, func(p *history.Point) bool { return p.Released > manyReleases*p.Completed })
 	if sum := h.Total(); sum.Released >= manyReleases && (stuck || d.delayed) && !d.hasFault(api.CauseDestinationFailing) {
 		d.add(QueueFinding{Cause: api.CauseRepeatedReleases, Problem: stuck, Command: d.command("messages list")},
-			"In the last %v, workers released %d claims and completed %d. Look for a busy advisory lock or a handler that snoozes.",
+			"In the last %v, workers released %d claims and completed %d. Look for a busy advisory lock, a handler that snoozes, or crash isolation after a crash loop.",
 			length(h), sum.Released, sum.Completed)
 	}
 }
