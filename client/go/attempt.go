@@ -76,21 +76,16 @@ type route struct {
 // routeFor returns the route of the message. If there is none, it returns one that leaves the
 // message to another worker.
 func (r *run) routeFor(ctx context.Context, h *Handle) route {
-	if found, ok := r.findRoute(h); ok {
+	task := h.message.Task()
+	if found, ok := r.routes[task]; ok {
 		return found
 	}
-	err := &decision.UnhandledError{Task: h.message.Task()}
+	if found, ok := r.routes[AnyTask]; ok && task != "" {
+		return found
+	}
+	err := &decision.UnhandledError{Task: task}
 	r.client.warnUnhandled(ctx, r.logger, r.config.Queue, err)
 	return route{handler: func(context.Context, *Handle) error { return err }, timeout: NoTimeout}
-}
-
-func (r *run) findRoute(h *Handle) (found route, ok bool) {
-	task := h.message.Task()
-	found, ok = r.routes[task]
-	if !ok && task != "" {
-		found, ok = r.routes[AnyTask]
-	}
-	return found, ok
 }
 
 // timeOut cancels the context of a handler that has exceeded its timeout. It then asks the server

@@ -134,7 +134,7 @@ func (r *run) startJobs(ctx context.Context, handles []*Handle, reserved int) {
 		j := r.newJob(ctx, h, i < reserved || r.extraSlot(ctx))
 		stopping := ctx.Err() != nil
 		var delay time.Duration
-		if _, handled := r.findRoute(h); handled && isolation.IsSuspect(h.message.Attempt, h.message.LastError) {
+		if isolation.IsSuspect(h.message.Attempt, h.message.LastError) {
 			j.place, delay = r.client.suspects.Admit(j.ctx)
 		}
 		refused := delay > 0

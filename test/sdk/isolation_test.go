@@ -43,7 +43,7 @@ func crashLoop(s *scenario) {
 
 // manySuspects gives a healthy worker the backlog that two crashes have left.
 func manySuspects(s *scenario) {
-	ids := s.enqueueMany(40, step("sleep", obj{"ms": 300}))
+	ids := s.enqueueMany(64, step("sleep", obj{"ms": 300}))
 	for range 2 {
 		// Revoking a claim records no error, like a crash, and need not wait for a lease.
 		claimed, err := s.api.Claim(s.t.Context(), &pb.ClaimRequest{Queue: s.queue, MaxMessages: int32(len(ids)), LeaseMs: 90_000})
@@ -63,7 +63,8 @@ func manySuspects(s *scenario) {
 
 	running := d.runningAtEachStart()
 	s.Equal(1, slices.Max(running[:8]), "K19: the first suspects run one at a time")
-	s.Greater(slices.Max(running), 1, "K19: the limit on suspects grows")
+	s.GreaterOrEqual(slices.Max(running[:24]), 2, "K19: the limit on suspects grows")
+	s.GreaterOrEqual(slices.Max(running), 3, "K19: the limit on suspects grows")
 }
 
 // ordinaryFailures fails every message twice with as little text as an SDK lets through.

@@ -146,7 +146,7 @@ export class Consumer {
     const releases: Promise<void>[] = [];
     for (const handle of handles) {
       this.handles.add(handle);
-      if (!isSuspect(handle) || !this.#route(handle)) {
+      if (!isSuspect(handle)) {
         ordinary.push(handle);
         continue;
       }
@@ -175,21 +175,17 @@ export class Consumer {
     return new Promise((resolve) => (this.#onFree = resolve));
   }
 
-  #route({ info }: Handle): Route | undefined {
-    const name = info.attributes[taskAttribute] || undefined;
-    return this.#routes.get(name) ?? (name ? this.#routes.get(anyTask) : undefined);
-  }
-
   async #occupySlot(handle: Handle, stopping: AbortSignal, origin: AsyncResource): Promise<void> {
     const key = `${handle.info.id} ${handle.info.queue}`;
-    const route = this.#route(handle);
+    const name = handle.info.attributes[taskAttribute] || undefined;
+    const route = this.#routes.get(name) ?? (name ? this.#routes.get(anyTask) : undefined);
     if (!(await handle.ready()) || stopping.aborted) {
       await this.#skip(handle);
     } else if (!route) {
       // During a deployment, another worker may know the task.
-      const name = handle.info.attributes[taskAttribute];
       const which = name ? `task ${JSON.stringify(name)}` : "messages without a task";
       this.client.log("warn", `queue "${this.queue}" has no handler for ${which}`, "releasing");
+      isolation.leave(handle, false);
       await handle.finish({ type: "release", unhandledError: `no handler for ${which}` });
     } else if (running.has(key)) {
       await this.#skip(handle, redeliveryDelayMs);

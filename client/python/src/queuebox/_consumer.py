@@ -186,8 +186,10 @@ class Consumer:
 
     def _free_slots(self) -> int:
         # Claims overlap with settlements, but stop if the settlements fall behind.
-        concurrency, held = self._concurrency, len(self._running) + len(self._admitted)
-        return concurrency - held - max(self._settling - concurrency, 0)
+        # A refused suspect keeps its slot, so that no claim is in transit when another one starts.
+        concurrency = self._concurrency
+        held = len(self._running) + len(self._admitted) + len(self._refused)
+        return concurrency - held - max(self._settling - len(self._refused) - concurrency, 0)
 
     async def _change(self) -> None:
         self._changed.clear()
@@ -202,7 +204,7 @@ class Consumer:
         """Starts the messages of one Claim response, except for the suspects that must wait."""
         ordinary, admitted, refused = [], [], set()
         for claim in claims:
-            if not is_suspect(claim) or not self._handler(claim):
+            if not is_suspect(claim):
                 ordinary.append(claim)
             elif delay_ms := self._core.isolation.admit(claim):
                 refused.add(claim)
@@ -246,6 +248,7 @@ class Consumer:
                 task = claim.message.attributes.get(TASK_ATTRIBUTE)
                 what = f'task "{task}"' if task else "messages without a task"
                 error = f"no handler for {what}"
+                self._core.isolation.leave(claim, returned=False)
                 self._settle(claim, Outcome(Action.RELEASE, unhandled_error=error))
                 continue
             if self._core.tracer:
@@ -279,7 +282,9 @@ class Consumer:
             claim = self._running.pop(job)
             claim.cancellation._observer = None
             self._core.running.discard((claim.queue, claim.id))
-            self._core.isolation.leave(claim, returned=claim.started)
+            # Decoding or middleware can fail before the claim counts as started.
+            ran = claim.started or not (claim.cancellation.cause or outcome.action is Action.RELEASE)
+            self._core.isolation.leave(claim, returned=ran)
             if job in self._stuck_jobs:
                 self._stuck_jobs.remove(job)
                 self.stuck = None

@@ -47,6 +47,10 @@ final class Delivery implements Runnable {
     thread = Thread.currentThread();
     if (releases != null) {
       CompletableFuture.anyOf(releases, lease.signal.future()).join();
+      if (poller.stopping()) {
+        skip(0); // Its crash would end the jobs that the stop is waiting for.
+        return;
+      }
     }
 
     if (!lease.confirm() || lease.signal.cause() != null) {

@@ -75,6 +75,10 @@ final class Poller {
     stop.raise(CancelCause.SHUTDOWN);
   }
 
+  boolean stopping() {
+    return stop.cause() != null;
+  }
+
   boolean alive() {
     return thread.isAlive();
   }
@@ -167,7 +171,7 @@ final class Poller {
     var admitted = new ArrayList<Delivery>();
     var releases = new ArrayList<CompletableFuture<Void>>();
     for (Delivery delivery : batch) {
-      if (delivery.route == null || !Isolation.isSuspect(delivery.lease)) {
+      if (!Isolation.isSuspect(delivery.lease)) {
         kept.add(delivery);
         continue;
       }
