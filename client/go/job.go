@@ -39,7 +39,7 @@ type JobHandler[T any] func(ctx context.Context, job *Job[T]) error
 
 // Handle registers the queue's handler with w. It must be called before [Worker.Run]. If the
 // handler is nil or an option is invalid, Run returns an error. So it does if the queue's tasks
-// disagree about its concurrency, lease or settings.
+// disagree about its concurrency, prefetch, lease or settings.
 func (q *Queue[T]) Handle(w *Worker, handler JobHandler[T], opts ...HandlerOption) {
 	s := subscription{queue: q.name, task: q.task, settings: q.settings}
 	for _, o := range opts {

@@ -30,6 +30,10 @@ func (c clientAPI) LockSQL(ctx context.Context, config *WorkerConfig) (private.L
 	if v := config.check(); v != nil {
 		return private.LockSQL{}, v.err("transaction sql")
 	}
+	if config.Prefetch != 0 {
+		return private.LockSQL{}, invalid("prefetch", "is %d, but a row-lock or advisory-lock worker cannot prefetch; set it to 0",
+			config.Prefetch).err("transaction sql")
+	}
 	*config = config.withDefaults(c.Client)
 	resp, err := produce(ctx, c.Client, "transaction sql", retryAlways,
 		c.admin.GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: config.Queue})

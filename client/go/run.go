@@ -38,9 +38,8 @@ type run struct {
 	stuck    *stuck.Detector
 	settings *QueueSettings
 	renewer  *renewer
-	// slots is a semaphore that enforces WorkerConfig.Concurrency. A slot is occupied from the time
-	// the worker requests a message until its handler returns; see overlap.
-	slots chan struct{}
+	// freed tells the claim loop that there may be room for more messages.
+	freed chan struct{}
 	// tasks counts unfinished jobs.
 	tasks sync.WaitGroup
 
@@ -53,6 +52,7 @@ type run struct {
 	cancelHandlerCtx context.CancelCauseFunc
 
 	mu             sync.Mutex
+	slots          slots
 	handlerCancels map[*Handle]context.CancelCauseFunc // one entry per unfinished job
 	settling       int                                 // the jobs whose handlers have returned
 	answered       bool                                // whether the server has answered a request for messages
@@ -82,7 +82,8 @@ func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[
 		routes:         routes,
 		stuck:          stuck.NewDetector(config.Concurrency, config.StopTimeout, logger),
 		settings:       settings,
-		slots:          make(chan struct{}, config.Concurrency),
+		slots:          slots{concurrency: config.Concurrency, prefetch: config.Prefetch},
+		freed:          make(chan struct{}, 1),
 		handlerCancels: make(map[*Handle]context.CancelCauseFunc),
 	}
 }
@@ -122,24 +123,29 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 // runningKey identifies a message in Client.running.
 type runningKey struct{ queue, id string }
 
-// startJobs handles and settles each message of one claim on a goroutine of its own. The first
-// reserved of them have a concurrency slot already. If ctx is done, no handler runs.
-func (r *run) startJobs(ctx context.Context, handles []*Handle, reserved int) {
+// startJobs handles and settles each message of one claim on a goroutine of its own. If ctx is done,
+// no handler runs.
+func (r *run) startJobs(ctx context.Context, handles []*Handle) {
 	// A suspect can kill the process at once, so it waits until the refused ones are released (K19).
 	var releases sync.WaitGroup
 	releases.Add(1)
 	defer releases.Done()
 
-	for i, h := range handles {
-		j := r.newJob(ctx, h, i < reserved || r.extraSlot(ctx))
-		stopping := ctx.Err() != nil
+	stopping := ctx.Err() != nil
+	for _, h := range handles {
+		j := r.newJob(ctx, h)
 		var delay time.Duration
 		if isolation.IsSuspect(h.message.Attempt, h.message.LastError) {
 			j.place, delay = r.client.suspects.Admit(j.ctx)
 		}
+
 		refused := delay > 0
 		if refused {
 			releases.Add(1)
+		} else {
+			r.mu.Lock()
+			r.slots.take(j)
+			r.mu.Unlock()
 		}
 
 		compat.Go(&r.tasks, func() {
@@ -148,8 +154,10 @@ func (r *run) startJobs(ctx context.Context, handles []*Handle, reserved int) {
 			case refused:
 				defer releases.Done()
 				r.release(h, delay)
-			case stopping, j.place != nil && !awaitReleases(ctx, h, &releases):
-				r.release(h, 0)
+			case stopping,
+				j.turn != nil && !r.awaitTurn(ctx, j),
+				j.place != nil && !awaitReleases(ctx, h, &releases):
+				r.skipJob(ctx, j)
 			default:
 				r.runJob(j)
 			}
@@ -179,14 +187,16 @@ type job struct {
 	cancel context.CancelCauseFunc
 	watch  *stuck.Watch
 	// place is set if the message is a suspect that may run.
-	place     *isolation.Place
-	holdsSlot bool
-	returned  bool // whether the handler has returned
+	place *isolation.Place
+	// turn is set if the job had to wait for a slot, and is closed when it gets one.
+	turn     chan struct{}
+	hasSlot  bool // guarded by run.mu
+	returned bool // whether the handler has returned
 }
 
 // newJob registers a job. The caller must pass it to endJob.
-func (r *run) newJob(ctx context.Context, h *Handle, holdsSlot bool) *job {
-	j := &job{handle: h, watch: r.stuck.Watch(h.message.ID), holdsSlot: holdsSlot}
+func (r *run) newJob(ctx context.Context, h *Handle) *job {
+	j := &job{handle: h, watch: r.stuck.Watch(h.message.ID)}
 	j.ctx, j.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	interrupt := func(cause error) {
 		j.cancel(cause)
@@ -216,6 +226,10 @@ func (r *run) runJob(j *job) {
 		}
 		return
 	}
+	if j.turn != nil && j.ctx.Err() != nil { // the renewal reported a cancellation
+		r.skipJob(r.handlerCtx, j)
+		return
+	}
 	if j.place != nil && j.place.Warn {
 		r.logger.WarnContext(j.ctx, "starting a message that may have crashed a worker", h.logArgs()...)
 	}
@@ -228,8 +242,37 @@ func (r *run) runJob(j *job) {
 			j.place.Leave(true)
 		}
 		r.handlerTime.Store(int64(now().Sub(began)))
-		r.overlap()
+		r.overlap(j)
 	})
+}
+
+// skipJob releases a message whose handler will not start, unless its claim has ended.
+func (r *run) skipJob(ctx context.Context, j *job) {
+	j.watch.Returned() // a slow release is not a stuck handler
+	r.mu.Lock()
+	r.slots.free(j)
+	r.mu.Unlock()
+	if j.handle.done() {
+		return
+	}
+
+	if _, err := j.handle.Release(r.settleCtx, 0); err != nil { //nolint:contextcheck // outlives a stop
+		r.logSettleError(j.handle, err)
+	} else if ctx.Err() != nil {
+		r.released.Add(1)
+	}
+}
+
+// overlap frees the slot of a handler that has returned, so that the next job and the next claim
+// overlap with its settlement (K7).
+func (r *run) overlap(j *job) {
+	r.mu.Lock()
+	r.settling++
+	r.slots.recordReturn()
+	r.slots.free(j)
+	r.mu.Unlock()
+
+	r.signalFreed()
 }
 
 // endJob gives up the claim if it is still unsettled, and frees whatever the job holds.
@@ -242,26 +285,21 @@ func (r *run) endJob(j *job) {
 	}
 
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	delete(r.handlerCancels, j.handle)
 	if j.returned {
-		j.holdsSlot = r.settling > r.config.Concurrency
 		r.settling--
+	} else {
+		r.slots.free(j)
 	}
-	if j.holdsSlot {
-		<-r.slots
-	}
+	r.mu.Unlock()
+
+	r.signalFreed()
 }
 
-// overlap frees the slot of a handler that has returned, so that the next claim overlaps with its
-// settlement (K7). Each unconfirmed settlement beyond Concurrency keeps a slot, so claims stop when
-// settlements stall.
-func (r *run) overlap() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.settling++
-	if r.settling <= r.config.Concurrency {
-		<-r.slots
+func (r *run) signalFreed() {
+	select {
+	case r.freed <- struct{}{}:
+	default:
 	}
 }
 

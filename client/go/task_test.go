@@ -105,11 +105,12 @@ func TestTasks_CannotDisagreeAboutTheirQueue(t *testing.T) {
 		task := NewResultTask[string, any](q.Queue, "task")
 		for field, register := range map[string]func(*Worker){
 			"concurrency": func(w *Worker) { task.Handle(w, handler, WithConcurrency(3)) },
+			"prefetch":    func(w *Worker) { task.Handle(w, handler, WithPrefetch(0)) },
 			"lease_ms":    func(w *Worker) { task.Handle(w, handler, WithLease(time.Hour)) },
 			"settings":    func(w *Worker) { task.WithSettings(QueueSettings{}).Handle(w, handler) },
 		} {
 			w := NewWorker(c, WorkerConfig{})
-			q.Handle(w, handler, WithConcurrency(2), WithLease(time.Minute))
+			q.Handle(w, handler, WithConcurrency(2), WithPrefetch(8), WithLease(time.Minute))
 			register(w)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			err := w.Run(ctx)

@@ -144,6 +144,7 @@ func (w *Worker) prepareQueue(queue string, subscriptions []subscription) (*run,
 	config := w.config
 	config.Queue = queue
 	config.Concurrency = cmp.Or(shared.concurrency, config.Concurrency)
+	config.Prefetch = *cmp.Or(shared.prefetch, &config.Prefetch)
 	config.Lease = cmp.Or(shared.lease, config.Lease)
 	if v := config.check(); v != nil {
 		return nil, v
@@ -154,6 +155,7 @@ func (w *Worker) prepareQueue(queue string, subscriptions []subscription) (*run,
 // queueOptions holds what all handlers of a queue share.
 type queueOptions struct {
 	concurrency int
+	prefetch    *int
 	lease       time.Duration
 	settings    *QueueSettings
 }
@@ -162,11 +164,14 @@ type queueOptions struct {
 func (o *queueOptions) add(s subscription) *violation {
 	const conflict = "is both %v and %v for queue %q, whose tasks share it; set one value"
 	o.concurrency = cmp.Or(o.concurrency, s.options.concurrency)
+	o.prefetch = cmp.Or(o.prefetch, s.options.prefetch)
 	o.lease = cmp.Or(o.lease, s.options.lease)
 	o.settings = cmp.Or(o.settings, s.settings)
 	switch {
 	case s.options.concurrency != 0 && s.options.concurrency != o.concurrency:
 		return invalid("concurrency", conflict, o.concurrency, s.options.concurrency, s.queue)
+	case s.options.prefetch != nil && *s.options.prefetch != *o.prefetch:
+		return invalid("prefetch", conflict, *o.prefetch, *s.options.prefetch, s.queue)
 	case s.options.lease != 0 && s.options.lease != o.lease:
 		return invalid("lease_ms", conflict, o.lease, s.options.lease, s.queue)
 	case s.settings != nil && !s.settings.equal(o.settings):

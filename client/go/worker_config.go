@@ -19,10 +19,15 @@ type WorkerConfig struct {
 	// Queue names the queue of RunRowLock and RunAdvisoryLock in packages pgxtx and sqltx. A
 	// [Worker] takes its queues from [Queue.Handle] instead.
 	Queue string
-	// Concurrency is the maximum number of concurrent handlers for each queue. Zero means 1. The
-	// worker claims only as many messages as it can start. It claims the next ones while it settles
-	// earlier ones, so a crash can repeat up to twice this many jobs.
+	// Concurrency is the maximum number of concurrent handlers for each queue. Zero means 1. Without
+	// Prefetch, the worker claims only as many messages as it can start. It claims the next ones while
+	// it settles earlier ones, so a crash can repeat up to twice this many jobs.
 	Concurrency int
+	// Prefetch is the most messages of each queue that the worker holds beyond Concurrency, so that
+	// quick handlers need not wait for a claim. The worker holds only as many as it has finished in
+	// the last 250 ms, and releases a message that has waited for a second. A crash costs every held
+	// message an attempt. RunRowLock and RunAdvisoryLock refuse a value other than zero.
+	Prefetch int
 	// Lease is how long a claim lasts without renewal. Zero uses the queue's default. Leases are
 	// renewed automatically, so handlers may run for longer.
 	Lease time.Duration
@@ -68,6 +73,7 @@ func (c WorkerConfig) check() *violation {
 		checkQueue(c.Queue),
 		checkName("worker_id", c.WorkerID),
 		checkNotNegative("concurrency", c.Concurrency),
+		checkNotNegative("prefetch", c.Prefetch),
 		checkNotNegative("lease_ms", c.Lease),
 		checkNotNegative("handler_timeout", c.HandlerTimeout),
 		checkNotNegative("stop_timeout", c.StopTimeout),
@@ -75,13 +81,14 @@ func (c WorkerConfig) check() *violation {
 	)
 }
 
-// HandlerOption overrides a field of the [WorkerConfig], unless its value is zero. See
-// [Queue.Handle].
+// HandlerOption overrides a field of the [WorkerConfig]. A value of zero overrides nothing, except in
+// [WithPrefetch]. See [Queue.Handle].
 type HandlerOption func(*handlerOptions)
 
 // handlerOptions holds the options of one handler. Zero means that an option is not set.
 type handlerOptions struct {
 	concurrency    int
+	prefetch       *int
 	lease, timeout time.Duration
 }
 
@@ -89,6 +96,12 @@ type handlerOptions struct {
 // its tasks.
 func WithConcurrency(n int) HandlerOption {
 	return func(o *handlerOptions) { o.concurrency = n }
+}
+
+// WithPrefetch sets [WorkerConfig.Prefetch] for the queue, including all of its tasks. Zero turns
+// prefetching off.
+func WithPrefetch(n int) HandlerOption {
+	return func(o *handlerOptions) { o.prefetch = &n }
 }
 
 // WithLease sets how long a claim on the queue, for any of its tasks, lasts without renewal.

@@ -5,7 +5,6 @@ package queuebox
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -14,21 +13,25 @@ import (
 )
 
 // The next claim waits briefly for the quick handlers of the previous one, but not for an older job.
-func TestAcquireSlots_GathersOnlyExpectedSlots(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := &run{slots: make(chan struct{}, 4)}
-		require.Equal(t, 4, r.acquireSlots(t.Context(), 0, 0))
-		go func() {
-			for range 4 {
-				time.Sleep(time.Millisecond)
-				<-r.slots
-			}
-		}()
+func TestAwaitRoom_GathersOnlyExpectedSlots(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		r := newRun(NewWorker(c, WorkerConfig{}), WorkerConfig{Queue: "q", Concurrency: 4}, nil, nil)
+		awaitRoom := func(expected int, gather time.Duration) int {
+			count, _ := r.awaitRoom(t.Context(), expected, gather)
+			return count
+		}
+		require.Equal(t, 4, awaitRoom(0, 0))
+
+		f.put(4)
+		for i, h := range claimN(t, c, 4) {
+			j := r.newJob(t.Context(), h)
+			time.AfterFunc(time.Duration(i+1)*time.Millisecond, func() { r.endJob(j) })
+		}
 		began := time.Now()
-		require.Equal(t, 3, r.acquireSlots(t.Context(), 3, maxGatherTime))
+		require.Equal(t, 3, awaitRoom(3, maxGatherTime))
 		require.Equal(t, 3*time.Millisecond, time.Since(began))
-		require.Equal(t, 1, r.acquireSlots(t.Context(), 3, maxGatherTime))
-		require.Equal(t, 4*time.Millisecond+maxGatherTime, time.Since(began))
+		require.Equal(t, 4, awaitRoom(5, maxGatherTime))
+		require.Equal(t, 3*time.Millisecond+maxGatherTime, time.Since(began))
 	})
 }
 

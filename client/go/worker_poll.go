@@ -17,7 +17,7 @@ const minHealthyAge = 5 * time.Second
 // maxGatherTime limits how long a free slot waits for others; see gatherTime.
 const maxGatherTime = 5 * time.Millisecond
 
-// poll repeatedly claims one message for each free concurrency slot and starts the handlers. It
+// poll repeatedly claims as many messages as there is room for, and starts their jobs. It
 // returns when ctx is done or a permanent error occurs.
 func (r *run) poll(ctx context.Context) error {
 	pause := retryBackoff{base: 100 * time.Millisecond, limit: 5 * time.Second}
@@ -25,28 +25,32 @@ func (r *run) poll(ctx context.Context) error {
 	var claimTime time.Duration // of the latest claim, if it filled its slots
 	expected := 0               // the free slots once the handlers of that claim have returned
 	for {
-		free := r.acquireSlots(ctx, expected, r.gatherTime(claimTime))
+		free, prefetching := r.awaitRoom(ctx, expected, r.gatherTime(claimTime))
 		if ctx.Err() != nil { // also if it ended while the slots were gathered
 			return nil //nolint:nilerr // cancellation is a normal shutdown
+		}
+
+		wait := maxPollWait
+		if prefetching {
+			wait = allowanceWindow
 		}
 		sent := now()
 		handles, err := r.client.claim(ctx, ClaimOptions{
 			Queue:    r.config.Queue,
 			Max:      free,
 			Lease:    r.config.Lease,
-			Wait:     maxPollWait,
+			Wait:     wait,
 			WorkerID: r.config.WorkerID,
 			MaxBytes: r.config.MaxBytes,
 		}, r)
+
 		claimTime = 0
 		if len(handles) == free {
 			claimTime = now().Sub(sent)
-			expected = cap(r.slots) - len(r.slots) + free
+			expected, _ = r.room()
 		}
-		for range free - len(handles) {
-			<-r.slots
-		}
-		r.startJobs(ctx, handles, free)
+		r.startJobs(ctx, handles)
+
 		// Reset the failure counts if the call succeeded or lasted at least minHealthyAge. The
 		// server rejects a bad credential at once, so a long call presumably began with a valid
 		// credential. If that credential expired during the call, the rejection starts a new
@@ -99,36 +103,27 @@ func (r *run) gatherTime(claimTime time.Duration) time.Duration {
 	return min(claimTime, maxGatherTime)
 }
 
-// acquireSlots waits until a concurrency slot is free, then takes all free slots, up to maxClaim.
-// It waits up to gather while it has fewer than expected. It returns the number taken, or 0 if ctx is
-// done first.
-func (r *run) acquireSlots(ctx context.Context, expected int, gather time.Duration) int {
-	select {
-	case <-ctx.Done():
-		return 0
-	case r.slots <- struct{}{}:
-	}
-	if ctx.Err() != nil {
-		<-r.slots
-		return 0
-	}
-	timer := time.NewTimer(gather)
-	defer timer.Stop()
-	for n := 1; n < maxClaim; n++ {
-		if len(r.slots) < cap(r.slots) { // only this goroutine takes slots
-			r.slots <- struct{}{}
-			continue
+// awaitRoom is like room, but waits until there is some or ctx is done. Unless the worker is
+// prefetching, it then waits up to gather while there is room for fewer messages than expected.
+func (r *run) awaitRoom(ctx context.Context, expected int, gather time.Duration) (count int, prefetching bool) {
+	var gathered <-chan time.Time
+	for {
+		count, prefetching = r.room()
+		if count > 0 && (prefetching || count >= expected || gather == 0) {
+			return count, prefetching
 		}
-		if n >= expected {
-			return n
+		if count > 0 && gathered == nil {
+			gathered = time.After(gather)
 		}
+
 		select {
-		case r.slots <- struct{}{}:
-		case <-timer.C:
-			return n
+		case <-r.freed:
+		case <-gathered:
+			gather = 0
+		case <-ctx.Done():
+			return 0, false
 		}
 	}
-	return maxClaim
 }
 
 // isPermanent reports whether an error from a Claim RPC is permanent, meaning that the worker
@@ -147,16 +142,5 @@ func isPermanent(err error) bool {
 		// An error with an empty Reason comes from a proxy or the TokenSource rather than QueueBox,
 		// and may be temporary.
 		return e.rejected() && e.Reason != ""
-	}
-}
-
-// extraSlot enforces the concurrency limit if the server returns more messages than requested. It
-// acquires a concurrency slot for one such message, or returns false if ctx is done first.
-func (r *run) extraSlot(ctx context.Context) bool {
-	select {
-	case r.slots <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

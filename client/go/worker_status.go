@@ -43,7 +43,7 @@ func (w *Worker) Status() WorkerStatus {
 	s := WorkerStatus{State: w.state, Err: w.failure}
 	for _, r := range w.runs {
 		r.mu.Lock()
-		s.Running += len(r.handlerCancels) - r.settling
+		s.Running += r.slots.busy
 		answered, err := r.answered, r.connectionErr
 		r.mu.Unlock()
 		// Calls wait for a connection instead of failing, so ask the connection too.

@@ -369,9 +369,8 @@ func TestWorker_DeliveryDuringShutdownIsReleased(t *testing.T) {
 		defer r.cancelHandlerCtx(nil)
 		f.put(1)
 		h := claimN(t, c, 1)[0]
-		r.slots <- struct{}{}
 		cancel()
-		r.startJobs(ctx, []*Handle{h}, 1)
+		r.startJobs(ctx, []*Handle{h})
 		r.tasks.Wait()
 		require.False(t, handled.Load())
 		require.Len(t, f.seen("release"), 1)
@@ -604,6 +603,7 @@ func TestWorker_RunRejectsInvalidConfiguration(t *testing.T) {
 			"more than one":      func(w *Worker) { q.Handle(w, handler); q.Handle(w, handler) },
 			"middleware is nil":  func(w *Worker) { q.Handle(w, handler); w.Use(nil) },
 			"concurrency is -1":  func(w *Worker) { q.Handle(w, handler, WithConcurrency(-1)) },
+			"prefetch is -1":     func(w *Worker) { q.Handle(w, handler, WithPrefetch(-1)) },
 			"lease_ms is -1s":    func(w *Worker) { q.Handle(w, handler, WithLease(-time.Second)) },
 		} {
 			w := NewWorker(c, WorkerConfig{})

@@ -140,6 +140,11 @@ func unsupportedSetups(t *testing.T, q testQueue) {
 	defer cancel()
 	crowded, missing := q.config, queuebox.WorkerConfig{Queue: "missing"}
 	crowded.Concurrency = 10_000
+	prefetching := q.config
+	prefetching.Prefetch = 1
+	require.ErrorContains(t, q.rowLock(ctx, q.client, prefetching, nil), "cannot prefetch")
+	require.ErrorContains(t, q.advisoryLock(ctx, q.client, prefetching, nil), "cannot prefetch")
+
 	switch q.name {
 	case "sqltx/mssql":
 		require.ErrorIs(t, q.advisoryLock(ctx, q.client, q.config, nil), queuebox.ErrUnimplemented)

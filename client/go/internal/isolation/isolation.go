@@ -77,6 +77,13 @@ func (l *Limit) Admit(signal context.Context) (*Place, time.Duration) {
 	return p, 0
 }
 
+// Occupied reports whether any suspect has a place.
+func (l *Limit) Occupied() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(l.places, func(p *Place) bool { return !p.lapsed() })
+}
+
 // lapsed reports whether the suspect no longer counts, although its handler may still run.
 func (p *Place) lapsed() bool {
 	return p.signal.Err() != nil || time.Since(p.since) >= maxAge
