@@ -530,6 +530,13 @@ def test_command_exits_when_its_threads_are_stuck(settings, task, queue):
     assert "stuck" in output and "processes" not in output
 
 
+def test_command_passes_its_prefetch_to_the_worker(settings, queue):
+    with manage(settings, "queuebox_worker", f"--queue={queue.name}", "--prefetch=-1") as worker:
+        output = worker.stderr.read()
+        assert worker.wait() == 1
+    assert "prefetch must" in output
+
+
 def test_command_finishes_its_task_after_sigterm(settings, task, queue, url, table):
     with manage(settings, "queuebox_worker", f"--queue={queue.name}") as worker:
         other = task("from_another_backend", backend="default").enqueue()

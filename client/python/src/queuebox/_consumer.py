@@ -1,4 +1,4 @@
-"""Claims one queue's messages, runs their handlers and settles them (K7, K8)."""
+"""Claims one queue's messages, runs their handlers and settles them (K7, K8, K19, K20)."""
 
 import asyncio
 import math
@@ -19,8 +19,8 @@ from ._handler import NOT_COMMITTED, Handler, drop_result, invalid_follow_up, ti
 from ._isolation import is_suspect
 from ._job import Job
 from ._logs import FLUSH_TIMEOUT, log_thread
+from ._prefetch import ALLOWANCE_WINDOW, MAX_TURN_WAIT, Prefetch
 from ._processes import ProcessRunner, pickle_handler
-from ._renewer import MAX_BATCH
 from ._runners import Assignment, TaskRunner, ThreadRunner
 from ._runtime import log
 from ._tracing import end_span
@@ -52,6 +52,7 @@ class Consumer:
         self,
         registration: Registration,
         loop: asyncio.AbstractEventLoop | None,
+        stopping: asyncio.Event,
         stop_timeout: float,
         on_stuck: Callable[[QueueBoxError], None],
     ) -> None:
@@ -59,6 +60,7 @@ class Consumer:
         self.error: QueueBoxError | None = None
         # Set while no handler of the queue can start.
         self.stuck: QueueBoxError | None = None
+        self._stopping = stopping
         self._stop_timeout = stop_timeout
         self._on_stuck = on_stuck
         # The jobs that still run a stop timeout after their cancellation.
@@ -68,6 +70,10 @@ class Consumer:
         self._warn_after = 0.0
         self._queue = registration.queue
         self._core = self._queue._core
+        prefetch = self._shared.get("prefetch", 0)
+        self._prefetch = Prefetch(self._concurrency, prefetch, self._core.isolation)
+        # The messages that wait for a slot, in the order of delivery, and until when.
+        self._waiting: deque[tuple[Claim, float]] = deque()
         # A job occupies a slot until its handler returns, even after a timeout.
         self._running: dict[Job[Any], Claim] = {}
         # The timeouts of the jobs that have no outcome yet.
@@ -97,12 +103,17 @@ class Consumer:
         """Claims messages until the task is cancelled or a permanent error occurs."""
         if settings := self._shared.get("settings"):
             await self._core.declare(settings._request(self._queue.name), self._observe)
-        wait = 0  # The first response reports an unknown queue without delay.
+
+        name, lease_ms, observe = self._queue.name, self._shared.get("lease", 0), self._observe
+        wait: float = 0  # The first response reports an unknown queue without delay.
         while True:
-            while self._free_slots() <= 0:
+            count, prefetching = self._room()
+            if not count:
                 await self._change()
-            count, lease_ms = min(self._free_slots(), MAX_BATCH), self._shared.get("lease", 0)
-            name, observe = self._queue.name, self._observe
+                continue
+
+            if prefetching:
+                wait = ALLOWANCE_WINDOW
             self._receive(await self._core.claim(name, count, lease_ms, wait, math.inf, observe))
             wait = MAX_WAIT
 
@@ -170,6 +181,11 @@ class Consumer:
     def _release_unstarted(self) -> None:
         while self._admitted:
             self._skip(self._admitted.pop())
+        self._release_waiting(math.inf)
+
+    def _release_waiting(self, due: float) -> None:
+        while self._waiting and self._waiting[0][1] <= due:
+            self._skip(self._waiting.popleft()[0])
 
     def _signal_shutdown(self) -> None:
         self._waits_for_room = False
@@ -184,12 +200,11 @@ class Consumer:
                 job,
             )
 
-    def _free_slots(self) -> int:
-        # Claims overlap with settlements, but stop if the settlements fall behind.
+    def _room(self) -> tuple[int, bool]:
         # A refused suspect keeps its slot, so that no claim is in transit when another one starts.
-        concurrency = self._concurrency
-        held = len(self._running) + len(self._admitted) + len(self._refused)
-        return concurrency - held - max(self._settling - len(self._refused) - concurrency, 0)
+        refused = len(self._refused)
+        held = len(self._running) + len(self._waiting) + len(self._admitted) + refused
+        return self._prefetch.room(held, self._settling - refused)
 
     async def _change(self) -> None:
         self._changed.clear()
@@ -213,7 +228,7 @@ class Consumer:
             else:
                 admitted.append(claim)
 
-        self._start(ordinary)
+        self._line_up(ordinary)
         if admitted:
             self._admitted.update(admitted)
             self._core.runtime.spawn(self._start_suspects(admitted, refused))
@@ -230,7 +245,24 @@ class Consumer:
         # A stop may have released them meanwhile.
         suspects = [claim for claim in suspects if claim in self._admitted]
         self._admitted.difference_update(suspects)
-        self._start(suspects)
+        self._line_up(suspects)
+
+    def _line_up(self, claims: list[Claim]) -> None:
+        """Starts messages as slots become free, and releases those that wait too long (K20)."""
+        loop = self._core.runtime.loop
+        due = loop.time() + MAX_TURN_WAIT
+        self._waiting.extend((claim, due) for claim in claims)
+
+        self._start_waiting()
+        if self._waiting:
+            loop.call_at(due, self._release_waiting, due)
+
+    def _start_waiting(self) -> None:
+        while self._waiting and not self._stopping.is_set():
+            count = min(self._concurrency - len(self._running), len(self._waiting))
+            if not count:
+                return
+            self._start([self._waiting.popleft()[0] for _ in range(count)])
 
     def _skip(self, claim: Claim, delay_ms: int | None = None) -> None:
         """Releases a message without running its handler."""
@@ -241,6 +273,9 @@ class Consumer:
         batches: dict[ThreadRunner | TaskRunner, list[Assignment]] = {}
         post = self._core.runtime.post
         for claim in claims:
+            if claim.cancellation.cause:  # It was lost or cancelled while it waited.
+                self._skip(claim)
+                continue
             if (claim.queue, claim.id) in self._core.running:
                 self._skip(claim, delay_ms=1000)
                 continue
@@ -283,11 +318,17 @@ class Consumer:
             claim.cancellation._observer = None
             self._core.running.discard((claim.queue, claim.id))
             # Decoding or middleware can fail before the claim counts as started.
-            ran = claim.started or not (claim.cancellation.cause or outcome.action is Action.RELEASE)
+            ran = claim.started or not (
+                claim.cancellation.cause or outcome.action is Action.RELEASE
+            )
             self._core.isolation.leave(claim, returned=ran)
+            if ran:
+                self._prefetch.record_return()
             if job in self._stuck_jobs:
                 self._stuck_jobs.remove(job)
                 self.stuck = None
+
+        self._start_waiting()
         self._changed.set()
 
     def _decide(self, job: Job[Any], outcome: Outcome) -> None:

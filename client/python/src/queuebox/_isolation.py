@@ -69,6 +69,10 @@ class Isolation:
             self._active = monotonic()
             self._returned += returned
 
+    def occupied(self) -> bool:
+        """Reports whether any suspect has a place."""
+        return any(_counts(claim, since) for claim, since in self._places.items())
+
     def _allowed(self) -> int:
         return 1 + self._returned // _RETURNS_PER_PLACE
 

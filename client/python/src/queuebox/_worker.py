@@ -111,6 +111,7 @@ class BaseWorker:
         queue: BaseQueue[T, R],
         *,
         concurrency: int | None = None,
+        prefetch: int | None = None,
         lease: Duration | None = None,
         timeout: Duration | None = 30 * 60,
         processes: bool = False,
@@ -120,11 +121,15 @@ class BaseWorker:
 
         Returning completes the message and stores the value as its result. Raising an exception
         retries the message, except for Reject and Snooze. The handlers of a queue and its tasks
-        share `concurrency`, `lease` and `max_jobs`, so set each on any one of them.
+        share `concurrency`, `prefetch`, `lease` and `max_jobs`, so set each on any one of them.
 
         Args:
             queue: A queue or task of the worker's client.
             concurrency: The maximum number of the queue's handlers that run at once (default 1).
+            prefetch: The most messages that the worker holds beyond `concurrency` (default 0), so
+                that quick handlers need not wait for a claim. It holds only as many as it has
+                finished in the last 250 ms, and releases a message that has waited for a second.
+                A crash costs every held message an attempt.
             lease: How soon a message is redelivered if the worker dies. 0 uses the queue's default.
             timeout: The time after which an attempt fails. None disables the timeout.
             processes: Run each concurrent handler in its own process. Use it for code that holds
@@ -135,6 +140,7 @@ class BaseWorker:
             raise invalid("queue", "must come from the queue method of the worker's client")
         shared = {
             "concurrency": None if concurrency is None else integer("concurrency", concurrency, 1),
+            "prefetch": None if prefetch is None else integer("prefetch", prefetch, 0),
             "lease": None if lease is None else milliseconds("lease", lease),
             "max_jobs": None if max_jobs is None else integer("max_jobs", max_jobs, 1),
             "settings": queue._settings,
@@ -187,11 +193,12 @@ class BaseWorker:
                 "a handler process imported a module that starts the worker; "
                 'start it under `if __name__ == "__main__":`'
             )
+        stopping = asyncio.Event()
         consumers = [
-            Consumer(r, loop, self._stop_timeout, self._on_stuck)
+            Consumer(r, loop, stopping, self._stop_timeout, self._on_stuck)
             for r in self._registrations.values()
         ]
-        self._consumers, self._failure, self._stopping = consumers, None, asyncio.Event()
+        self._consumers, self._failure, self._stopping = consumers, None, stopping
         self._done = self._core.runtime.submit(lambda: self._serve(consumers))
         return self._done
 

@@ -19,6 +19,7 @@ class Command(BaseCommand):
         add("--backend", default=DEFAULT_TASK_BACKEND_ALIAS, help="the alias in TASKS")
         add("--queue", action="append", help="a queue to serve; repeatable (default: all QUEUES)")
         add("--concurrency", type=int, default=1, help="threads for each queue (default: 1)")
+        add("--prefetch", type=int, default=0, help="quick tasks to claim ahead (default: 0)")
         add("--timeout", type=float, default=1800, help="seconds for an attempt (default: 1800)")
         add("--stop-timeout", type=float, default=30, help="seconds for a shutdown (default: 30)")
 
@@ -43,7 +44,8 @@ class Command(BaseCommand):
             handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
             log.setLevel(logging.INFO if options["verbosity"] else logging.WARNING)
         connections.close_all()  # This thread makes no more queries.
-        limits = {name: options[name] for name in ("concurrency", "timeout", "stop_timeout")}
+        names = ("concurrency", "prefetch", "timeout", "stop_timeout")
+        limits = {name: options[name] for name in names}
         try:
             worker = create_worker(backend, sorted(queues), **limits)
             worker._exit_if_stuck()
