@@ -9,13 +9,21 @@ import { execute, type Handler, type Middleware } from "./handler.js";
 import { Isolation, isSuspect } from "./isolation.js";
 import { JobState } from "./job.js";
 import { anyTask, taskAttribute } from "./message.js";
+import { allowanceWindowMs, Prefetch } from "./prefetch.js";
 import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
-/** `concurrency` and `leaseMs` apply to the whole queue, so its tasks must not disagree on them. */
+/** All options but `timeoutMs` apply to the whole queue, so its tasks must not disagree on them. */
 export interface HandlerOptions {
   /** The maximum number of this queue's messages that are handled at once. The default is 1. */
   concurrency?: number;
+  /**
+   * The most messages that the worker holds beyond `concurrency`, so that quick handlers need not
+   * wait for a claim. The default is 0. The worker holds only as many as it has finished in the last
+   * 250 ms, and releases a message that has waited for a second. A crash costs every held message an
+   * attempt.
+   */
+  prefetch?: number;
   /**
    * How soon a message is redelivered if this process dies. It defaults to the queue's setting.
    * Leases are renewed automatically, so this option does not limit the handler.
@@ -47,13 +55,20 @@ export class Consumer {
   readonly handles = new Set<Handle>();
   /** The subset whose handlers have returned. */
   readonly #settling = new Set<Handle>();
+  /** The subset that occupies a slot. */
+  readonly #busy = new Set<Handle>();
+  /** The subset that waits for a slot, in the order of delivery. */
+  readonly #waiting: Handle[] = [];
   /** The handlers by task name. The queue's own handler has none. */
   readonly #routes = new Map<string | undefined, Route>();
   /** The claims whose handlers still run one stop timeout after their cancellation. */
   readonly #stuck = new Set<Handle>();
   readonly #options: HandlerOptions = {};
   #settings: QueueSettings | undefined;
+  #prefetch: Prefetch | undefined;
   #onFree = () => {};
+  /** Starts as many waiting messages as there are free slots. */
+  #startWaiting = () => {};
   /** The number of handlers that are running. */
   running = 0;
   /** True once the server has answered a claim. */
@@ -88,7 +103,7 @@ export class Consumer {
       const which = task.taskName ? ` for task "${task.taskName}"` : "";
       throw v.invalid("queue", `"${this.queue}" already has a handler${which}`);
     }
-    for (const name of ["concurrency", "leaseMs"] as const) {
+    for (const name of ["concurrency", "prefetch", "leaseMs"] as const) {
       const shared = (this.#options[name] ??= options[name]);
       if (shared === (options[name] ?? shared)) continue;
       throw v.invalid(name, `is already ${shared} for all tasks of queue "${this.queue}"`);
@@ -116,31 +131,42 @@ export class Consumer {
    * after a permanent error.
    */
   async claim(signal: AbortSignal, origin: AsyncResource): Promise<void> {
-    const { leaseMs = 0 } = this.#options;
+    const { leaseMs = 0, prefetch = 0 } = this.#options;
     const timeoutMs = Math.min(...[...this.#routes.values()].map((route) => route.timeoutMs));
-    const params = { queue: this.queue, leaseMs, waitMs: Infinity, timeoutMs };
+    const params = { queue: this.queue, leaseMs, timeoutMs };
     const onHealth = (problem?: Status) => {
       this.problem = problem;
       this.answered ||= !problem;
     };
+    this.#prefetch = new Prefetch(this.concurrency, prefetch, isolation);
+    const room = () =>
+      this.#prefetch!.room(this.handles.size - this.#settling.size, this.#settling.size);
+
+    this.#startWaiting = () => {
+      // After a stop, #occupySlot releases them all.
+      const free = signal.aborted ? Infinity : this.concurrency - this.#busy.size;
+      const next = this.#waiting.splice(0, free);
+      if (next.length === 0) return;
+      for (const handle of next) this.#busy.add(handle);
+      this.client.thread.startEach(next, (handle) => void this.#occupySlot(handle, signal, origin));
+    };
+    signal.addEventListener("abort", this.#startWaiting);
+
     while (!signal.aborted) {
-      while (this.#freeSlots <= 0) await this.#slotFreed();
+      while (room().count === 0) await this.#slotFreed();
       // Let the other handlers of a batch finish too, so that they share one large claim.
       await nextTurn();
-      const maxMessages = Math.min(this.#freeSlots, 1000);
-      const request = { ...params, maxMessages, probe: !this.answered };
-      const handles = await this.client.thread.claim(request, signal, onHealth);
-      this.#receive(handles, (ready) =>
-        this.client.thread.startEach(
-          ready,
-          (handle) => void this.#occupySlot(handle, signal, origin),
-        ),
-      );
+      const { count: maxMessages, prefetching } = room();
+      if (maxMessages === 0) continue;
+
+      const waitMs = prefetching ? allowanceWindowMs : Infinity;
+      const request = { ...params, maxMessages, waitMs, prefetching, probe: !this.answered };
+      this.#receive(await this.client.thread.claim(request, signal, onHealth));
     }
   }
 
-  /** Starts the messages of one claim, except for the suspects that must wait (K19). */
-  #receive(handles: Handle[], start: (ready: Handle[]) => void): void {
+  /** Lines up the messages of one claim, except for the suspects that must wait (K19). */
+  #receive(handles: Handle[]): void {
     const ordinary: Handle[] = [];
     const admitted: Handle[] = [];
     const releases: Promise<void>[] = [];
@@ -155,20 +181,19 @@ export class Consumer {
       else releases.push(handle.finish({ type: "release", delayMs }).then(() => this.#end(handle)));
     }
 
-    start(ordinary);
+    this.#lineUp(ordinary);
     // A suspect can kill the process at once, so the releases go first.
-    if (admitted.length > 0) void Promise.all(releases).then(() => start(admitted));
+    if (admitted.length > 0) void Promise.all(releases).then(() => this.#lineUp(admitted));
+  }
+
+  #lineUp(handles: Handle[]): void {
+    this.#waiting.push(...handles);
+    this.#startWaiting();
   }
 
   /** Waits until all slots are free. Call it after `claim` has finished. */
   async drain(): Promise<void> {
     while (this.handles.size > 0) await this.#slotFreed();
-  }
-
-  /** Claims overlap with settlements, but a backlog of settlements stops them. */
-  get #freeSlots(): number {
-    const { concurrency } = this;
-    return concurrency - this.handles.size + Math.min(this.#settling.size, concurrency);
   }
 
   #slotFreed(): Promise<void> {
@@ -179,7 +204,7 @@ export class Consumer {
     const key = `${handle.info.id} ${handle.info.queue}`;
     const name = handle.info.attributes[taskAttribute] || undefined;
     const route = this.#routes.get(name) ?? (name ? this.#routes.get(anyTask) : undefined);
-    if (!(await handle.ready()) || stopping.aborted) {
+    if (!(await handle.ready()) || stopping.aborted || !handle.takeTurn()) {
       await this.#skip(handle);
     } else if (!route) {
       // During a deployment, another worker may know the task.
@@ -212,6 +237,12 @@ export class Consumer {
   #end(handle: Handle): void {
     this.handles.delete(handle);
     this.#settling.delete(handle);
+    this.#freeSlot(handle);
+  }
+
+  #freeSlot(handle: Handle): void {
+    this.#busy.delete(handle);
+    this.#startWaiting();
     this.#onFree();
   }
 
@@ -241,7 +272,8 @@ export class Consumer {
     running.delete(key);
     isolation.leave(handle, true);
     this.#settling.add(handle);
-    this.#onFree();
+    this.#prefetch?.recordReturn();
+    this.#freeSlot(handle);
 
     if (kind === "undecodable") {
       // The decoder's text is not logged, because it can quote the payload.

@@ -19,6 +19,7 @@ import {
   type SettleOutcome,
 } from "./message.js";
 import { deadLetter } from "./outcomes.js";
+import { takeTurn, type Turn } from "./prefetch.js";
 import { guardedController } from "./signal.js";
 import type { Command, Delivery, LeaseCommand, LeaseEvent } from "./thread/protocol.js";
 
@@ -59,6 +60,7 @@ export class Handle {
   onCancel: (() => void) | undefined;
   readonly key: number;
   readonly #token: string;
+  readonly #turn: Turn | undefined;
   readonly #ended = deferred();
   #startBy: number;
   #onEvent = () => {};
@@ -82,6 +84,7 @@ export class Handle {
     this.payload = delivery.payload;
     this.checkpoint = delivery.checkpoint;
     this.#token = delivery.token;
+    this.#turn = delivery.turn;
   }
 
   get token(): string {
@@ -127,6 +130,11 @@ export class Handle {
       await nextTurn();
     }
     return this.held;
+  }
+
+  /** Returns false if the message was prefetched, and has been cancelled or released meanwhile. */
+  takeTurn(): boolean {
+    return !this.#turn || (takeTurn(this.#turn) && !this.cause);
   }
 
   checkHeld(): void {

@@ -69,6 +69,12 @@ export class Isolation {
     if (returned) this.#returned++;
   }
 
+  /** Whether any suspect has a place. */
+  get occupied(): boolean {
+    this.#dropLapsed();
+    return this.#places.size > 0;
+  }
+
   get #allowed(): number {
     return 1 + Math.floor(this.#returned / returnsPerPlace);
   }

@@ -85,6 +85,7 @@ export class Worker {
     v.check("queue", queue, v.queue);
     v.checkOptions(options, {
       concurrency: v.integer(1),
+      prefetch: v.integer(0),
       leaseMs: v.milliseconds(0),
       timeoutMs: v.milliseconds(1, Infinity),
     });

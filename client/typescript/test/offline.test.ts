@@ -58,6 +58,14 @@ test("invalid arguments and unknown options name the field", async () => {
     ["typo", () => queue.declare(typo)],
     ["typo", () => queue.task("t", typo)],
     ["queue", () => new Worker(client).handle(queue.task("t"), fail).handle(queue.task("t"), fail)],
+    ["prefetch", () => new Worker(client).handle(queue, { prefetch: -1 }, fail)],
+    [
+      "prefetch",
+      () =>
+        new Worker(client)
+          .handle(queue, { prefetch: 0 }, fail)
+          .handle(queue.task("t"), { prefetch: 2 }, fail),
+    ],
     [
       "concurrency",
       () =>

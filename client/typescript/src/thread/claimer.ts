@@ -86,7 +86,8 @@ export class Claimer {
     };
     try {
       return await connection.call(claim, next, {
-        timeoutMs: this.#remainingMs + connection.config.timeoutMs,
+        // A worker outlasts an outage, even if its claim has a short wait.
+        timeoutMs: params.prefetching ? Infinity : this.#remainingMs + connection.config.timeoutMs,
         signal,
         onRetry: (problem) => this.#report(problem),
       });
@@ -98,7 +99,7 @@ export class Claimer {
   }
 }
 
-export function toDelivery(claimed: ClaimedMessage, { key, startBy }: Lease): Delivery {
+export function toDelivery(claimed: ClaimedMessage, { key, startBy, turn }: Lease): Delivery {
   const message = claimed.message!;
   const { payload, checkpoint, batchOutcome } = message;
   const info = {
@@ -124,5 +125,5 @@ export function toDelivery(claimed: ClaimedMessage, { key, startBy }: Lease): De
     createTime: new Date(timestampMs(message.createTime!)),
     lastError: message.lastError,
   };
-  return { key, token: claimed.claimToken, info, payload, checkpoint, startBy };
+  return { key, token: claimed.claimToken, info, payload, checkpoint, startBy, turn };
 }

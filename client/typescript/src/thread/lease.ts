@@ -1,6 +1,7 @@
 import { sharedNow } from "../async.js";
 import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
 import { describeMessage } from "../message.js";
+import { maxTurnWaitMs, type Turn } from "../prefetch.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
 
 /**
@@ -41,6 +42,8 @@ export class Lease {
   /** From this time, the lease joins the renewals of other leases. */
   batchFrom = Infinity;
   timeoutAt: number;
+  /** When a prefetched message is released, unless its handler has started. */
+  turnEndsAt: number;
   shutdownSignalAt = Infinity;
   shutdownReleaseAt = Infinity;
 
@@ -49,6 +52,7 @@ export class Lease {
     claimed: ClaimedMessage,
     params: ClaimParams,
     sentAt: number,
+    readonly turn?: Turn,
   ) {
     const now = performance.now();
     const remainingMs = Number(claimed.leaseRemainingMs);
@@ -57,7 +61,8 @@ export class Lease {
     this.claimToken = claimed.claimToken;
     this.description = describeMessage(this.queue, this.messageId, claimed.message!.attributes);
     this.timeoutMs = params.timeoutMs;
-    this.timeoutAt = now + params.timeoutMs;
+    this.timeoutAt = turn ? Infinity : now + params.timeoutMs;
+    this.turnEndsAt = turn ? now + maxTurnWaitMs : Infinity;
     this.durationMs = params.leaseMs || remainingMs;
     this.deadline = now + this.durationMs;
     this.validUntil = sentAt + remainingMs;
@@ -81,7 +86,12 @@ export class Lease {
   get dueAt(): number {
     if (this.state !== "held" || this.forced) return Infinity;
     const limit = Math.min(this.timeoutAt, this.shutdownSignalAt, this.shutdownReleaseAt);
-    return Math.min(limit, this.renewAt, this.transactional ? Infinity : this.deadline);
+    return Math.min(
+      limit,
+      this.turnEndsAt,
+      this.renewAt,
+      this.transactional ? Infinity : this.deadline,
+    );
   }
 
   renewed(sentAt: number, response: RenewResponse): void {

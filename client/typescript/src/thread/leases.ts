@@ -3,6 +3,7 @@ import type { Connection } from "../connection.js";
 import { claimLost, notCommitted, type CancellationCause, type Status } from "../errors.js";
 import type * as pb from "../gen/queuebox/v1/worker_service_pb.js";
 import type { Saved, SettleOutcome } from "../message.js";
+import { takeTurn, type Turn } from "../prefetch.js";
 import { endsClaim } from "../status.js";
 import { Heartbeat, type HeartbeatListener } from "./heartbeat.js";
 import { Lease } from "./lease.js";
@@ -37,8 +38,8 @@ export class Leases implements HeartbeatListener {
   }
 
   /** Starts renewing a claim. `sentAt` is when its request was sent. */
-  add(claimed: pb.ClaimedMessage, params: ClaimParams, sentAt: number): Lease {
-    const lease = new Lease(this.#nextKey++, claimed, params, sentAt);
+  add(claimed: pb.ClaimedMessage, params: ClaimParams, sentAt: number, turn?: Turn): Lease {
+    const lease = new Lease(this.#nextKey++, claimed, params, sentAt, turn);
     this.#leases.set(lease.key, lease);
     this.#schedule(lease.dueAt);
     return lease;
@@ -50,6 +51,7 @@ export class Leases implements HeartbeatListener {
     switch (command.type) {
       case "started":
         lease.started = true;
+        lease.turnEndsAt = Infinity;
         lease.timeoutMs = command.timeoutMs;
         lease.timeoutAt = performance.now() + lease.timeoutMs;
         lease.deadline = lease.validUntil;
@@ -147,6 +149,9 @@ export class Leases implements HeartbeatListener {
   #enforceLimits(lease: Lease, now: number): void {
     if (!lease.transactional && lease.deadline <= now) {
       this.#lose(lease, expired);
+    } else if (lease.turn && lease.turnEndsAt <= now) {
+      lease.turnEndsAt = Infinity;
+      if (takeTurn(lease.turn)) this.#force(lease, "timeout", { type: "release" });
     } else if (lease.timeoutAt <= now && lease.started) {
       const error = `the handler timed out after ${lease.timeoutMs} ms`;
       this.#warn(lease, `${error}; it occupies its slot until it returns`);

@@ -5,6 +5,7 @@ import { workerData } from "node:worker_threads";
 import { deferred } from "../async.js";
 import { Connection } from "../connection.js";
 import { statusOf } from "../errors.js";
+import { newTurns } from "../prefetch.js";
 import { Claimer, toDelivery } from "./claimer.js";
 import { Leases } from "./leases.js";
 import { Outbox } from "./outbox.js";
@@ -23,7 +24,10 @@ async function claim(request: number, params: ClaimParams): Promise<void> {
   requests.set(request, claimer);
   try {
     const messages = await claimer.claim();
-    const result = messages.map((m) => toDelivery(m, leases.add(m, params, claimer.sentAt)));
+    const turns = params.prefetching ? newTurns(messages.length) : [];
+    const result = messages.map((m, i) =>
+      toDelivery(m, leases.add(m, params, claimer.sentAt, turns[i])),
+    );
     outbox.emit({ type: "claimed", request, result });
   } catch (error) {
     outbox.emit({ type: "claimed", request, result: statusOf(error) });

@@ -5,6 +5,7 @@ import type { Config } from "../config.js";
 import type { CancellationCause, Status } from "../errors.js";
 import type { EnqueueRequest } from "../gen/queuebox/v1/producer_service_pb.js";
 import type { Failure, MessageInfo, Saved, SettleOutcome } from "../message.js";
+import type { Turn } from "../prefetch.js";
 
 export interface ThreadData {
   config: Config;
@@ -21,6 +22,8 @@ export interface ClaimParams {
   timeoutMs: number;
   /** Makes the first poll return at once, to show whether the server answers. */
   probe?: boolean;
+  /** Gives each message a Turn, because it may have to wait for a handler. */
+  prefetching?: boolean;
 }
 
 export interface Delivery {
@@ -32,6 +35,7 @@ export interface Delivery {
   checkpoint: Uint8Array;
   /** The sharedNow() after which the handler must wait for a renewal. */
   startBy: number;
+  turn: Turn | undefined;
 }
 
 export type Settlement =
