@@ -327,6 +327,15 @@ class SpringWorkerTest {
   }
 
   @Test
+  void passesThePrefetchToTheWorker() {
+    var application = apps.small(Blocking.class);
+    String prefetch = "--queuebox.queues." + queue + ".prefetch=-1";
+
+    var error = assertThrows(Exception.class, () -> application.run("--queue=" + queue, prefetch));
+    assertMentions(error, "prefetch must not be negative");
+  }
+
+  @Test
   void releasesAJobWithinThePhaseTimeout() throws Exception {
     var jobs = apps.server.client.queue(queue, Line.class);
     jobs.enqueue(new Line(1));

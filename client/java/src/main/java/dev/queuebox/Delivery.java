@@ -22,7 +22,7 @@ final class Delivery implements Runnable {
   private final Poller poller;
   private final AtomicBoolean decided = new AtomicBoolean();
   final CompletableFuture<Void> settled = new CompletableFuture<>();
-  private final long createTime = Threads.now();
+  final long createTime = Threads.now();
   private volatile long startTime = Long.MAX_VALUE;
 
   volatile boolean running;

@@ -90,6 +90,11 @@ final class Isolation {
     }
   }
 
+  /** Returns whether any suspect has a place. */
+  synchronized boolean occupied() {
+    return !places.keySet().stream().allMatch(this::lapsed);
+  }
+
   private long allowed() {
     return 1 + returned / RETURNS_PER_PLACE;
   }

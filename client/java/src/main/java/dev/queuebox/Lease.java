@@ -253,7 +253,7 @@ final class Lease {
                 log.warn("{} waits for room for its follow-ups: {}", this, error.getMessage());
               }
               int next = retries + 1;
-              return client.settler.pause().thenCompose(v -> settleWhenRoom(settlement, next));
+              return client.settler.pause(1000).thenCompose(v -> settleWhenRoom(settlement, next));
             });
   }
 

@@ -1,11 +1,14 @@
 package dev.queuebox;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import com.google.common.util.concurrent.RateLimiter;
 import dev.queuebox.v1.DeclareQueueRequest;
 import dev.queuebox.v1.ProducerServiceGrpc;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.Deque;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
@@ -14,14 +17,21 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadPoolExecutor;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
-/** The thread that claims one queue's messages for a worker, one for each free slot (K7). */
+/** The thread that claims one queue's messages for a worker, as far as there is room (K7, K20). */
 final class Poller {
   private static final Logger log = LoggerFactory.getLogger(Worker.class);
+
+  /**
+   * How often a prefetched job is offered again, a millisecond apart, if the executor rejects it.
+   * The thread of the handler that freed its slot may not be back in its pool yet.
+   */
+  private static final int START_RETRIES = 50;
 
   final Set<Delivery> deliveries = ConcurrentHashMap.newKeySet();
   final String queue;
@@ -40,18 +50,36 @@ final class Poller {
   /** Zero until it is configured, which means 1. */
   int concurrency;
 
+  /** Null until it is configured, which means 0. */
+  Integer prefetchLimit;
+
   private final QueueBox client;
   private final Worker worker;
   private final ThreadPoolExecutor defaultPool = Threads.cachedPool("handler");
-  private final Semaphore slots = new Semaphore(0);
   private final Thread thread = Threads.daemons("poller").newThread(this::run);
   private final RateLimiter warnings = RateLimiter.create(0.1);
 
   /** Interrupts a claim, but not a handler that the executor runs on the poller's thread. */
   private final Signal stop = new Signal(Runnable::run);
 
-  /** The deliveries whose handlers have returned. Guarded by this. */
+  /**
+   * Passes waiting jobs to the executor. A handler's own thread must not, because the executor may
+   * block until that thread is free, or run the job on the caller's thread.
+   */
+  private final ScheduledThreadPoolExecutor starter = Threads.eventLoop("starter");
+
+  /** Tells the poller's thread that there may be room for more messages. */
+  private final Semaphore freed = new Semaphore(0);
+
+  // A prefetched delivery is first waiting, in the order of delivery, and then busy. Any delivery
+  // is settling once its handler has returned. This guards the four fields.
+  private final Deque<Delivery> waiting = new ArrayDeque<>();
+  private final Set<Delivery> busy = new HashSet<>();
   private final Set<Delivery> settling = new HashSet<>();
+  private Prefetch prefetch;
+
+  /** The thread that calls the executor, which may run a handler on it. */
+  private volatile Thread dispatcher;
 
   /** Whether the executor rejected the latest job. */
   private volatile boolean rejected;
@@ -67,12 +95,14 @@ final class Poller {
   }
 
   void start() {
-    slots.release(Math.max(concurrency, 1));
+    int limit = prefetchLimit == null ? 0 : prefetchLimit;
+    prefetch = new Prefetch(Math.max(concurrency, 1), limit, client.isolation);
     thread.start();
   }
 
   void stop() {
     stop.raise(CancelCause.SHUTDOWN);
+    releaseWaiting(Long.MAX_VALUE);
   }
 
   boolean stopping() {
@@ -83,11 +113,11 @@ final class Poller {
     return thread.isAlive();
   }
 
-  /** Returns whether stuck handlers occupy every slot, or the thread that claims. */
+  /** Returns whether stuck handlers occupy every slot, or the thread that starts the jobs. */
   boolean stuck(long stopTimeoutMs) {
     var stuck = deliveries.stream().filter(delivery -> delivery.stuck(stopTimeoutMs)).toList();
     return stuck.size() >= Math.max(concurrency, 1)
-        || stuck.stream().anyMatch(delivery -> delivery.thread == thread);
+        || stuck.stream().anyMatch(delivery -> delivery.thread == dispatcher);
   }
 
   /** Returns whether the executor denies a job its thread. */
@@ -118,6 +148,8 @@ final class Poller {
         worker.fail("queue " + queue, e);
       }
     } finally {
+      releaseWaiting(Long.MAX_VALUE);
+      Threads.exitWhenIdle(starter);
       Threads.exitWhenIdle(defaultPool);
     }
   }
@@ -144,25 +176,78 @@ final class Poller {
   private List<Lease> claim(long waitMs) throws InterruptedException {
     stop.attach();
     try {
-      // Slots become free in bursts. Wait briefly for half of them, to avoid many small claims.
-      slots.acquire();
-      int half = Math.min(concurrency, Arguments.MAX_BATCH) / 2;
-      int free = 1 + (slots.tryAcquire(half, 1, MILLISECONDS) ? half : 0) + slots.drainPermits();
-      var leases =
-          claimer.claim(
-              Math.min(free, Arguments.MAX_BATCH), worker.leaseMs, waitMs, Long.MAX_VALUE);
-      slots.release(free - leases.size());
-      return leases;
+      Prefetch.Room room = awaitRoom();
+      long limitMs = room.prefetching() ? Prefetch.ALLOWANCE_WINDOW_MS : waitMs;
+      return claimer.claim(room.count(), worker.leaseMs, limitMs, Long.MAX_VALUE);
     } finally {
       stop.detach();
     }
+  }
+
+  private Prefetch.Room awaitRoom() throws InterruptedException {
+    freed.drainPermits();
+    Prefetch.Room room = room();
+    while (room.count() == 0) {
+      freed.acquire();
+      room = room();
+    }
+
+    // Slots become free in bursts. Wait briefly for half of them, to avoid many small claims.
+    int half = Math.min(concurrency, Arguments.MAX_BATCH) / 2;
+    long end = System.nanoTime() + MILLISECONDS.toNanos(1);
+    while (!room.prefetching()
+        && room.count() <= half
+        && freed.tryAcquire(end - System.nanoTime(), NANOSECONDS)) {
+      room = room();
+    }
+    // The allowance may have ended meanwhile.
+    return room.count() > 0 ? room : awaitRoom();
+  }
+
+  private synchronized Prefetch.Room room() {
+    return prefetch.room(deliveries.size() - settling.size(), settling.size());
   }
 
   private void dispatch(List<Lease> leases) {
     // Register every delivery first, so that a stop releases them even if the executor blocks.
     var batch = leases.stream().map(this::newDelivery).toList();
     deliveries.addAll(batch);
-    isolate(batch).forEach(this::execute);
+
+    List<Delivery> kept = isolate(batch);
+    if (prefetch.limit == 0) {
+      kept.forEach(delivery -> execute(delivery, 0));
+    } else {
+      lineUp(kept);
+    }
+  }
+
+  /** Starts jobs as slots become free, and releases those that wait too long. */
+  private synchronized void lineUp(List<Delivery> batch) {
+    waiting.addAll(batch);
+    startWaiting();
+
+    if (!waiting.isEmpty()) {
+      long now = Threads.now();
+      client.settler.pause(Prefetch.MAX_TURN_WAIT_MS).thenRun(() -> releaseWaiting(now));
+    }
+  }
+
+  private synchronized void startWaiting() {
+    while (!waiting.isEmpty() && busy.size() < prefetch.concurrency) {
+      Delivery next = waiting.remove();
+      busy.add(next);
+      starter.execute(() -> execute(next, START_RETRIES));
+    }
+  }
+
+  private void releaseWaiting(long deliveredBy) {
+    var overdue = new ArrayList<Delivery>();
+    synchronized (this) {
+      while (!waiting.isEmpty() && waiting.element().createTime <= deliveredBy) {
+        overdue.add(waiting.remove());
+      }
+    }
+    overdue.forEach(delivery -> delivery.skip(0));
   }
 
   /** Releases the suspects that may not run (K19), and returns the other deliveries. */
@@ -199,7 +284,7 @@ final class Poller {
     return new Delivery(client, routes.get(name), lease, timeoutMs, this);
   }
 
-  private void execute(Delivery delivery) {
+  private void execute(Delivery delivery, int retries) {
     if (stop.cause() != null) {
       delivery.skip(0);
       return;
@@ -218,9 +303,14 @@ final class Poller {
       return;
     }
     try {
+      dispatcher = Thread.currentThread();
       (worker.executor == null ? defaultPool : worker.executor).execute(delivery);
       rejected = false;
     } catch (RuntimeException | OutOfMemoryError e) {
+      if (retries > 0) {
+        starter.schedule(() -> execute(delivery, retries - 1), 1, MILLISECONDS);
+        return;
+      }
       rejected = true;
       if (warnings.tryAcquire()) {
         log.warn("the executor rejected {}; releasing it: {}", delivery.lease, Errors.describe(e));
@@ -230,24 +320,28 @@ final class Poller {
   }
 
   /**
-   * Frees the slot of a handler that has returned, so that the next claim overlaps with its
-   * settlement. Each unconfirmed settlement beyond the concurrency keeps a slot (K7).
+   * Frees the slot of a handler that has returned, so that the next job and the next claim overlap
+   * with its settlement (K7).
    */
   synchronized void overlap(Delivery delivery) {
     settling.add(delivery);
-    if (settling.size() <= Math.max(concurrency, 1)) {
-      slots.release();
-    }
+    prefetch.recordReturn();
+    freeSlot(delivery);
   }
 
   synchronized void finish(Delivery delivery) {
     if (delivery.thread != null) {
       finishTime = Threads.now();
     }
-    boolean freed = settling.remove(delivery) && settling.size() < Math.max(concurrency, 1);
-    if (deliveries.remove(delivery) && !freed) {
-      slots.release();
-    }
+    settling.remove(delivery);
+    deliveries.remove(delivery);
+    freeSlot(delivery);
+  }
+
+  private void freeSlot(Delivery delivery) {
+    busy.remove(delivery);
+    startWaiting();
+    freed.release();
   }
 
   @Override

@@ -49,10 +49,10 @@ final class Settler {
     return future;
   }
 
-  /** Returns a future that completes after one second. */
-  CompletableFuture<Void> pause() {
+  /** Returns a future that completes after the delay, on the settler's thread. */
+  CompletableFuture<Void> pause(long delayMs) {
     var elapsed = new CompletableFuture<Void>();
-    loop.schedule(() -> elapsed.complete(null), 1000, MILLISECONDS);
+    loop.schedule(() -> elapsed.complete(null), delayMs, MILLISECONDS);
     return elapsed;
   }
 

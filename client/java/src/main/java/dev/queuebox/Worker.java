@@ -106,6 +106,25 @@ public final class Worker implements AutoCloseable {
   }
 
   /**
+   * Sets the most messages of a queue and all its tasks that the worker holds beyond their {@link
+   * #concurrency}, so that quick handlers need not wait for a claim. The default is 0. The worker
+   * holds only as many as it has finished in the last 250 ms, and releases a message that has
+   * waited for a second. A crash costs every held message an attempt. Setting a negative limit, or
+   * two different limits for one queue, is an error.
+   */
+  public Worker prefetch(JobQueue<?, ?> queue, int limit) {
+    Poller poller = poller(queue);
+    if (limit < 0) {
+      throw Errors.invalid("prefetch", "must not be negative, but is " + limit);
+    }
+    if (poller.prefetchLimit != null && poller.prefetchLimit != limit) {
+      throw Errors.invalid("prefetch", "is shared by all tasks, and is already set for " + poller);
+    }
+    poller.prefetchLimit = limit;
+    return this;
+  }
+
+  /**
    * Sets a callback for the permanent error that stops the worker. It is called at most once, on
    * its own thread, and may stop the worker or exit the JVM.
    */

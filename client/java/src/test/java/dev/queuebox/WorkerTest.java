@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.google.common.util.concurrent.Uninterruptibles;
 import dev.queuebox.v1.ClaimedMessage;
 import io.grpc.Context;
 import io.grpc.Status;
@@ -17,6 +18,7 @@ import io.opentelemetry.sdk.trace.SpanProcessor;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -28,6 +30,7 @@ import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.AutoClose;
@@ -421,6 +424,9 @@ class WorkerTest {
     ArgumentsTest.assertInvalid("task", () -> any.enqueue("a"));
     ArgumentsTest.assertInvalid("task", () -> worker.handle(square, Job::data));
     ArgumentsTest.assertInvalid("concurrency", () -> worker.concurrency(queue, 3));
+    ArgumentsTest.assertInvalid("prefetch", () -> worker.prefetch(queue, -1));
+    worker.prefetch(square, 0);
+    ArgumentsTest.assertInvalid("prefetch", () -> worker.prefetch(queue, 1));
     worker.start();
     assertEquals(9, square.enqueue(3).result(WAIT));
     assertEquals("other", queue.task("other", String.class).enqueue("a").result(WAIT));
@@ -569,6 +575,41 @@ class WorkerTest {
       finish.complete("");
     }
     assertFalse(changes.take());
+  }
+
+  /** Each executor has no room for a job while the handler that freed its slot is returning. */
+  @ParameterizedTest
+  @ValueSource(strings = {"rejects", "blocks", "runs on the caller"})
+  void prefetchesWithAnExecutorThatHasNoSpareThread(String whenFull) {
+    var pool = new ThreadPoolExecutor(2, 2, 0, TimeUnit.SECONDS, new SynchronousQueue<>());
+    if (whenFull.equals("blocks")) {
+      pool.setRejectedExecutionHandler(
+          (job, full) -> Uninterruptibles.putUninterruptibly(full.getQueue(), job));
+    } else if (whenFull.equals("runs on the caller")) {
+      pool.setRejectedExecutionHandler(new ThreadPoolExecutor.CallerRunsPolicy());
+    }
+    var sent = queue.enqueueBatch(Collections.nCopies(300, NewMessage.of("a")));
+    var running = new AtomicInteger();
+
+    worker
+        .executor(pool)
+        .prefetch(queue, 50)
+        .handle(
+            queue,
+            2,
+            job -> {
+              int together = running.incrementAndGet();
+              Thread.sleep(1);
+              running.decrementAndGet();
+              return "attempt " + job.attempt() + (together > 2 ? ", beyond the limit" : "");
+            })
+        .start();
+    try {
+      sent.forEach(message -> assertEquals("attempt 1", message.result(WAIT)));
+    } finally {
+      worker.stop();
+      pool.shutdown();
+    }
   }
 
   @Test

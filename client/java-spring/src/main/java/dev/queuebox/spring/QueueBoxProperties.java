@@ -32,7 +32,7 @@ import org.springframework.boot.context.properties.bind.DefaultValue;
  * @param testing Whether to record messages in a QueueBoxTester bean and run no worker. The default
  *     is true in a context of Spring's test framework.
  * @param worker The worker's options.
- * @param queues The concurrency and declared settings of each queue, by name.
+ * @param queues The concurrency, prefetch and declared settings of each queue, by name.
  */
 @ConfigurationProperties(prefix = "queuebox", ignoreUnknownFields = false)
 public record QueueBoxProperties(
@@ -65,9 +65,13 @@ public record QueueBoxProperties(
       @DefaultValue("0s") Duration lease,
       @DefaultValue("30m") Duration handlerTimeout) {}
 
-  /** How many of a queue's handlers run at once in this process, and its {@link QueueSettings}. */
+  /**
+   * How many of a queue's handlers run at once in this process, how many more messages the worker
+   * may {@link dev.queuebox.Worker#prefetch prefetch}, and the queue's {@link QueueSettings}.
+   */
   public record Queue(
       @DefaultValue("1") int concurrency,
+      @DefaultValue("0") int prefetch,
       Integer maxAttempts,
       Duration minBackoff,
       Duration maxBackoff,

@@ -160,7 +160,7 @@ public final class QueueBoxWorker
       var queue = properties.withSettings(client.queue(handler.queue, payloads, results));
       var options = properties.queues().get(handler.queue);
       if (options != null) {
-        created.concurrency(queue, options.concurrency());
+        created.concurrency(queue, options.concurrency()).prefetch(queue, options.prefetch());
       }
       var target = handler.task.isEmpty() ? queue : queue.task(handler.task, payloads, results);
       created.handle(target, handler);
