@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -555,4 +556,40 @@ func runsOneSuspectForever(*scenario) defect {
 
 func reportsFailuresWithoutText(*scenario) defect {
 	return defect{failure: "a message that has failed is no suspect", wire: each(func(r *pb.RetryRequest) { r.Error = "" })}
+}
+
+func runsPrefetchedJobsAtOnce(*scenario) defect {
+	return defect{failure: "keep the concurrency limit", command: func(c obj) {
+		if queues, ok := c["queues"].([]obj); ok {
+			queues[0]["concurrency"] = queues[0]["prefetch"]
+		}
+	}}
+}
+
+func startsNewestFirst(*scenario) defect {
+	return defect{failure: "in the order of delivery", wire: each(func(r *pb.ClaimResponse) { slices.Reverse(r.GetMessages()) })}
+}
+
+func hasNoAllowance(*scenario) defect {
+	return defect{failure: "slow jobs are not prefetched", wire: each(func(r *pb.ClaimRequest) { r.MaxMessages += 100 })}
+}
+
+func countsWaitAsAttempt(failure string) func(*scenario) defect {
+	return func(s *scenario) defect {
+		return defect{failure: failure, wire: retryInstead[*pb.ReleaseRequest](s)}
+	}
+}
+
+// startsAfterPause reports a start where the handler that was paused returns.
+func startsAfterPause(*scenario) defect {
+	var paused atomic.Bool
+	return defect{
+		failure: "whose lease has expired does not start",
+		signals: func([]string) { paused.Store(true) },
+		output: func(o *output) {
+			if paused.Load() && o.Event == "finished" {
+				o.Event = "started"
+			}
+		},
+	}
 }

@@ -59,6 +59,7 @@ type member struct {
 type workQueue struct {
 	Name, Codec string
 	Concurrency int
+	Prefetch    int
 	Echo        bool
 	Settings    *settings
 	Tasks       []string

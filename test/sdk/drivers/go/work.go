@@ -78,7 +78,8 @@ func register[T, R any](d *driver, spec *workQueue, handler queuebox.ResultHandl
 			})
 			defer event("finished", job.Message, object{})
 			return handler(ctx, job)
-		}, queuebox.WithConcurrency(spec.Concurrency), queuebox.WithHandlerTimeout(spec.TaskTimeouts[task].duration()))
+		}, queuebox.WithConcurrency(spec.Concurrency), queuebox.WithPrefetch(spec.Prefetch),
+			queuebox.WithHandlerTimeout(spec.TaskTimeouts[task].duration()))
 	}
 	if !spec.TasksOnly {
 		handle(q, "")

@@ -293,6 +293,7 @@ async def work(c: Object) -> None:
             worker.handler(
                 queue_of(q["name"], q, task),
                 concurrency=q["concurrency"],
+                prefetch=q.get("prefetch"),
                 processes=isolated,
                 **options,
             )(partial(handle if ASYNC else handle_sync, q.get("echo", False), isolated, task))

@@ -46,6 +46,7 @@ interface Step extends Fields<"do" | "path" | "queue" | "sql" | "text" | "code",
 }
 
 interface WorkQueue extends Fields<"name" | "codec", "concurrency"> {
+  prefetch?: number;
   echo?: boolean;
   settings?: object;
   tasks?: string[];
@@ -459,7 +460,12 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
       onFailure: c.background ? onFailure : undefined,
     });
     for (const { name, codec, concurrency, echo, settings, tasks = [], ...rest } of c.queues) {
-      const options = { concurrency, leaseMs: c.lease_ms, timeoutMs: c.timeout_ms };
+      const options = {
+        concurrency,
+        prefetch: rest.prefetch,
+        leaseMs: c.lease_ms,
+        timeoutMs: c.timeout_ms,
+      };
       const handler = (task?: string) => async (job: qb.Job) => {
         const emit = (event: string, fields = {}) =>
           write({ event, id: job.id, attempt: job.attempt, ...fields });

@@ -341,6 +341,7 @@ public final class Driver {
     for (JsonNode q : c.get("queues")) {
       var queue = queue(q, "name");
       worker.concurrency(queue, q.path("concurrency").asInt(1));
+      option(q, "prefetch", v -> worker.prefetch(queue, v.asInt()));
       if (!q.path("tasks_only").asBoolean()) {
         handle(queue, q, Map.of());
       }
