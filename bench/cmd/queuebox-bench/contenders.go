@@ -14,6 +14,8 @@ type contender struct {
 	keys int
 	// rate, if nonzero, fixes the messages per second of a profile.
 	rate int
+	// prefetch is that of a QueueBox worker in a profile.
+	prefetch int
 	// totals is the query that counts the completed messages, and those among them that were
 	// retried. Only a profile uses it.
 	totals string
@@ -59,9 +61,9 @@ func measures() []measure {
 	return []measure{
 		productionMeasure("production", "Production profile: throughput", 0),
 		productionMeasure("production-latency", "Production profile: latency at equal load", productionRate),
-		poolMeasure(4),
-		poolMeasure(16),
-		poolMeasure(64),
+		withPrefetch(poolMeasure(4)),
+		withPrefetch(poolMeasure(16)),
+		withPrefetch(poolMeasure(64)),
 		poolMeasure(256),
 		transactionMeasure("transactions", "Small team: transactional enqueues at full load", 0),
 		transactionMeasure("transactions-latency", "Small team: transactional enqueues at equal load", productionRate),

@@ -104,6 +104,7 @@ func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile,
 		}
 		defer i.proxy.Stop(syscall.SIGTERM, 5*time.Second)
 	}
+	profile.Prefetch = r.prefetch
 	if r.secure {
 		c, err := s.newCredentials(ctx)
 		if err != nil {

@@ -14,6 +14,20 @@ func poolMeasure(handlers int) measure {
 	return smallTeamMeasure(fmt.Sprint("pool-", handlers), fmt.Sprintf("Small team: %d handlers", handlers), load, p, 0)
 }
 
+// withPrefetch adds a prefetching worker to a pool's scenario. It comes first, so that the report
+// compares it with both the default worker and River.
+func withPrefetch(m measure) measure {
+	const prefetch = 64
+	worker := m.contenders[0]
+	worker.name = "queuebox-prefetch"
+	worker.title = fmt.Sprint("QueueBox Go Worker, prefetch ", prefetch)
+	worker.settings = fmt.Sprintf("one replica; EnqueueBatch; Prefetch %d, and otherwise default settings", prefetch)
+	worker.prefetch = prefetch
+
+	m.contenders = append([]contender{worker}, m.contenders...)
+	return m
+}
+
 // transactionMeasure returns the scenario in which each transaction commits one application row and
 // one message. A rate of zero means as fast as possible.
 func transactionMeasure(name, title string, rate int) measure {

@@ -33,6 +33,8 @@ type Profile struct {
 	TokenFile string `json:"tokenFile,omitempty"`
 	// Handlers is the maximum number of messages in progress per queue and instance.
 	Handlers int `json:"handlers"`
+	// Prefetch is that of a QueueBox worker.
+	Prefetch int `json:"prefetch,omitempty"`
 	// Producers and Backlog apply only if Spec.Rate is zero. Producers is the number of goroutines
 	// that enqueue as fast as they can. They pause while the number of messages waiting for their
 	// first attempt is at the limit given by Backlog.

@@ -72,7 +72,7 @@ func (a *queueboxApp) enqueueDelayed(ctx context.Context, queue, n int, delay ti
 }
 
 func (a *queueboxApp) work(ctx context.Context, handle handler) error {
-	worker := queuebox.NewWorker(a.client, queuebox.WorkerConfig{Concurrency: a.profile.Handlers})
+	worker := queuebox.NewWorker(a.client, queuebox.WorkerConfig{Concurrency: a.profile.Handlers, Prefetch: a.profile.Prefetch})
 	for _, queue := range a.queues {
 		queue.Handle(worker, func(_ context.Context, job *queuebox.Job[*event]) error {
 			if err := handle(job.Data, int(job.Attempt)); err != nil {

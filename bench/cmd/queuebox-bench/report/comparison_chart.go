@@ -31,7 +31,7 @@ type comparison struct {
 // comparisons returns the rows of panels. They include the measures in which QueueBox is behind.
 func comparisons() [][]comparison {
 	production := []string{"queuebox", "river", "pg-boss", "bullmq"}
-	smallTeam := []string{"queuebox", "river"}
+	smallTeam := []string{"queuebox-prefetch", "queuebox", "river"}
 	batches := []string{"queuebox-batch-1000", "river", "pg-boss-1000", "graphile-worker-local", "pgmq-delete-1000"}
 	return [][]comparison{
 		{
