@@ -17,12 +17,12 @@ type completeRow struct {
 	Applied, Expired []int64
 }
 
-type completeOrderedArgs struct {
+type completeKeyedArgs struct {
 	heldArgs
 	Reports bool
 }
 
-type completeOrderedRow struct {
+type completeKeyedRow struct {
 	completeRow
 	ReadyQueues, PostponedKeys []int64
 }
@@ -34,9 +34,9 @@ func (s *Store) completeKeyed(ctx context.Context, items []storage.Settlement, w
 	var postponed []int64
 	refs := settledRefs(items)
 	claims, read := completeReader(items, out)
-	args := completeOrderedArgs{heldArgs: claims, Reports: slices.ContainsFunc(refs, isCounted)}
+	args := completeKeyedArgs{heldArgs: claims, Reports: slices.ContainsFunc(refs, isCounted)}
 	t, err := s.change(ctx, "settle", func(t *transaction) []step {
-		complete := s.sql.CompleteOrdered.each(args, nil, func(row *completeOrderedRow) error {
+		complete := s.sql.CompleteKeyed.each(args, nil, func(row *completeKeyedRow) error {
 			t.ready = row.ReadyQueues
 			postponed = row.PostponedKeys
 			return read(&row.completeRow)

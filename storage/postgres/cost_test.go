@@ -232,11 +232,11 @@ func TestCost_BatchedStatementsAreLinear(t *testing.T) {
 	_, err := p.conn.Exec(t.Context(), "SELECT set_config('queuebox.keys', (SELECT string_agg(key_id::text, ',') FROM queuebox.ordering_key WHERE name <> 'big'), false)")
 	require.NoError(t, err)
 	none := "'{}'"
-	check("enqueue_ordered", "'{1}'", repeat(n, "x"), none, none, none, none, none, none, none, none, repeat(n, "100"), none, none,
+	check("enqueue_keyed", "'{1}'", repeat(n, "x"), none, none, none, none, none, none, none, none, repeat(n, "100"), none, none,
 		serial(n), none, repeat(n, "1"), none, none, none, none, "NULL")
 	ids, positions, tokens = d.heldClaimArgs(t, q.ID, n)
 	check("lock_keys", ids, positions, "''")
-	check("complete_ordered", ids, positions, tokens, "true")
+	check("complete_keyed", ids, positions, tokens, "true")
 }
 
 func TestCost_ReadyRunsOneStatement(t *testing.T) {

@@ -37,19 +37,19 @@ type enqueueArgs struct {
 }
 
 // reservedArgs holds what an earlier statement has assigned to messages with idempotency keys. See
-// enqueue_keyed.
+// enqueue_idempotent.
 type reservedArgs struct {
 	Positions       []int64
 	IdempotencyKeys []string
 	CreateTime      *time.Time
 }
 
-type enqueueKeyedArgs struct {
+type enqueueIdempotentArgs struct {
 	enqueueArgs
 	reservedArgs
 }
 
-type enqueueOrderedArgs struct {
+type enqueueKeyedArgs struct {
 	enqueueArgs
 	KeyIndexes []int32 // each message's 1-based index into the locked keys, or 0 for no key
 	Behind     []bool
@@ -179,7 +179,7 @@ type insertedRow struct {
 // locked their ordering keys, and inserted or locked their idempotency keys. rows receives one row
 // for each message, in order, or none if enqueue_new_keys has failed.
 func (t *transaction) insert(messages []storage.NewMessage, ordering namedKeys, reserved reservedArgs, rows *[]insertedRow) []step {
-	args := enqueueKeyedArgs{enqueueArgs: newEnqueueArgs(messages), reservedArgs: reserved}
+	args := enqueueIdempotentArgs{enqueueArgs: newEnqueueArgs(messages), reservedArgs: reserved}
 	insert := t.insertStep(messages, args, ordering, rows).onScanned(func() {
 		sortInserted(*rows)
 		for i, row := range *rows {
@@ -192,17 +192,17 @@ func (t *transaction) insert(messages []storage.NewMessage, ordering namedKeys, 
 	return append([]step{t.blockQueueDeletion(args.QueueIDs), insert}, t.replaceOlder(messages, reserved.Positions, nil)...)
 }
 
-// insertStep returns a step that runs enqueue_keyed or, if a message needs it, enqueue_ordered.
-func (s *Store) insertStep(messages []storage.NewMessage, args enqueueKeyedArgs, ordering namedKeys, rows *[]insertedRow) step {
+// insertStep returns a step that runs enqueue_idempotent or, if a message needs it, enqueue_keyed.
+func (s *Store) insertStep(messages []storage.NewMessage, args enqueueIdempotentArgs, ordering namedKeys, rows *[]insertedRow) step {
 	if len(ordering) == 0 && !changesCounts(messages) {
-		return s.sql.EnqueueKeyed.all(args, rows)
+		return s.sql.EnqueueIdempotent.all(args, rows)
 	}
 	indexes, behind := ordering.indexes(messages)
 	offsets := make([]int16, len(messages))
 	for i := range messages {
 		offsets[i] = positionOffset(&messages[i])
 	}
-	return s.sql.EnqueueOrdered.all(enqueueOrderedArgs{
+	return s.sql.EnqueueKeyed.all(enqueueKeyedArgs{
 		enqueueArgs:  args.enqueueArgs,
 		KeyIndexes:   omitZeros(indexes),
 		Behind:       omitZeros(behind),
@@ -263,7 +263,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	for i := range p.Messages {
 		// A replacement needs its position before the insert has returned, as an idempotency key does.
 		if m := &p.Messages[i]; m.IdempotencyKey != "" || m.Replaces() {
-			return s.enqueueKeyed(ctx, p)
+			return s.enqueueIdempotent(ctx, p)
 		}
 	}
 	rows := make([]insertedRow, 0, len(p.Messages))
@@ -273,7 +273,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		unreserved := reservedArgs{Positions: []int64{}, IdempotencyKeys: []string{}}
 		switch {
 		case counted || len(keys) > 0:
-			return slices.Concat(s.beginKeyed(keys, p.LockWait), t.insert(p.Messages, keys, unreserved, &rows), t.finishInsert(p.Messages))
+			return slices.Concat(s.beginWithKeys(keys, p.LockWait), t.insert(p.Messages, keys, unreserved, &rows), t.finishInsert(p.Messages))
 		case hasLargePayload(p.Messages):
 			return t.insert(p.Messages, nil, unreserved, &rows)
 		}

@@ -12,7 +12,7 @@ import (
 // TryComplete implements core.ClaimDriver.
 func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mode core.LockMode) (out storage.SettleResult, err error) {
 	ordered := core.Keyed(it.Ref) || len(orderingKeys(it.FollowUps)) > 0
-	err = retryKeyed(ctx, "settle", ordered, mode.KeyTimeout, func(wait storage.LockWait) (again bool, err error) {
+	err = retryWithKeys(ctx, "settle", ordered, mode.KeyTimeout, func(wait storage.LockWait) (again bool, err error) {
 		out, again, err = s.completeOnce(ctx, it, wait)
 		return again, err
 	})
@@ -34,7 +34,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		first    = s.lockCompletion(it.Ref, ordering, wait)
 		promotes = len(first) > 0
 		reserved = s.reserve(it.FollowUps)
-		plan     keyedPlan
+		plan     idempotencyPlan
 		rows     []insertedRow
 	)
 	out.Items = make([]storage.Settled, 1)
@@ -50,12 +50,12 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 			if settled.Status != storage.ItemApplied {
 				return rollback()
 			}
-			plan = planKeyed(it.FollowUps, reserved, settled.SettleTime)
+			plan = planIdempotent(it.FollowUps, reserved, settled.SettleTime)
 			again = plan.again
 			if again || plan.Reused {
 				return rollback()
 			}
-			steps := append(t.insertKeyed(it.FollowUps, &plan, reserved, ordering, &rows), s.recordFollowUps(it.Ref, plan.Items))
+			steps := append(t.insertPlanned(it.FollowUps, &plan, reserved, ordering, &rows), s.recordFollowUps(it.Ref, plan.Items))
 			if promotes {
 				steps = append(steps, t.promote())
 			}

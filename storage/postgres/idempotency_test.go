@@ -66,7 +66,7 @@ func TestIdempotency_ConcurrentReuseOfExpiredKey(t *testing.T) {
 }
 
 // An enqueue whose idempotency keys are all new takes one round trip. A duplicate takes three.
-func TestIdempotency_KeyedEnqueueRoundTrips(t *testing.T) {
+func TestIdempotency_EnqueueRoundTrips(t *testing.T) {
 	s, network := openProxied(t, newDatabase(t, false))
 	q := queue(t, s, "trips")
 	for _, orderingKey := range []string{"", "order"} {

@@ -13,23 +13,23 @@ import (
 // Import implements storage.Operator. Like deduplicate, it locks the keys in one round trip and
 // inserts in the next. See core.ToInsert for the order of the steps.
 func (s *Store) Import(ctx context.Context, p storage.ImportParams) (storage.EnqueueResult, error) {
-	var plan keyedPlan
+	var plan idempotencyPlan
 	messages := core.ToInsert(p.Messages)
 	ordering := orderingKeys(messages)
-	err := retryKeyed(ctx, "import", len(ordering) > 0, 0, func(wait storage.LockWait) (again bool, err error) {
+	err := retryWithKeys(ctx, "import", len(ordering) > 0, 0, func(wait storage.LockWait) (again bool, err error) {
 		var now time.Time
 		reserved := s.reserve(messages)
-		first := slices.Concat(s.beginKeyed(ordering, wait), reserved.steps(wait, len(ordering) > 0), []step{s.sql.Now.one(none{}, &now)})
+		first := slices.Concat(s.beginWithKeys(ordering, wait), reserved.steps(wait, len(ordering) > 0), []step{s.sql.Now.one(none{}, &now)})
 		_, err = s.change(ctx, "import", func(t *transaction) []step {
 			return append(slices.Clip(first), after(func() []step {
-				plan = planKeyed(messages, reserved, now)
+				plan = planIdempotent(messages, reserved, now)
 				if plan.again || plan.Reused || p.DryRun {
 					return rollback()
 				}
 				if len(plan.New) == 0 {
 					return s.confirmDuplicates()
 				}
-				steps := t.insertKeyed(messages, &plan, reserved, ordering, new([]insertedRow))
+				steps := t.insertPlanned(messages, &plan, reserved, ordering, new([]insertedRow))
 				steps = append(steps, s.restoreSteps(p.Messages, &plan)...)
 				if len(ordering) > 0 {
 					steps = append(steps, t.promote())
@@ -46,7 +46,7 @@ func (s *Store) Import(ctx context.Context, p storage.ImportParams) (storage.Enq
 }
 
 // restoreSteps returns the steps that give the plan's new messages their past and their state.
-func (s *Store) restoreSteps(imported []storage.Imported, plan *keyedPlan) (steps []step) {
+func (s *Store) restoreSteps(imported []storage.Imported, plan *idempotencyPlan) (steps []step) {
 	past := importPastArgs{QueueID: imported[0].QueueID}
 	finish := importFinishArgs{QueueID: imported[0].QueueID}
 	blockers := core.Blockers(imported, plan.New)

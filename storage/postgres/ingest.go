@@ -216,7 +216,7 @@ func messageOf(r storage.Incoming) storage.NewMessage {
 }
 
 func (s ingestDriver) move(ctx context.Context, rows []storage.Incoming) (res storage.IngestResult, err error) {
-	err = mapMissingQueue("ingest", retryKeyed(ctx, "ingest", false, 0, func(storage.LockWait) (again bool, err error) {
+	err = mapMissingQueue("ingest", retryWithKeys(ctx, "ingest", false, 0, func(storage.LockWait) (again bool, err error) {
 		res, again, err = s.moveOnce(ctx, rows)
 		return again, err
 	}))

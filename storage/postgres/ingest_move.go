@@ -82,7 +82,7 @@ func (in *ingestion) lock(batch []storage.Incoming) []step {
 		in.flows = append(in.flows, flow)
 		return nil
 	})
-	return append(in.beginKeyed(orderingKeys(all), clientKeyTimeout), lock.andThen(in.reserveKeys))
+	return append(in.beginWithKeys(orderingKeys(all), clientKeyTimeout), lock.andThen(in.reserveKeys))
 }
 
 // ordered reports whether the rows have ordering keys. Either all of them do, or none.
@@ -124,7 +124,7 @@ type ingestRow struct {
 
 // store returns the steps that turn the rows into messages.
 func (in *ingestion) store(reserved *reservation) []step {
-	plan := planKeyed(in.messages, reserved, time.Time{}) // the time is unused; each row has its own create time
+	plan := planIdempotent(in.messages, reserved, time.Time{}) // the time is unused; each row has its own create time
 	if plan.again {
 		in.again = true
 		return rollback()
@@ -162,7 +162,7 @@ func (in *ingestion) store(reserved *reservation) []step {
 }
 
 // decide chooses the disposition of each row, and counts the rows in the result.
-func (in *ingestion) decide(plan *keyedPlan) {
+func (in *ingestion) decide(plan *idempotencyPlan) {
 	in.dispositions = slices.Repeat([]int16{dispositionDuplicate}, len(in.rows))
 	for _, i := range plan.New {
 		in.dispositions[i] = dispositionInsert

@@ -92,7 +92,7 @@ func (d *database) backdateCompleted(t testing.TB) {
 	d.exec(t, "UPDATE queuebox.completed SET finish_time = finish_time - interval '10 hours'")
 }
 
-func keyedMessage(queueID int64, key string) storage.EnqueueParams {
+func idempotentMessage(queueID int64, key string) storage.EnqueueParams {
 	return storage.EnqueueParams{Messages: []storage.NewMessage{{
 		QueueID: queueID, Payload: []byte(key), WireBytes: 100, IdempotencyKey: key, ContentHash: sha256.Sum256([]byte(key)),
 	}}}
@@ -105,7 +105,7 @@ func TestMaintenance_RetentionSkipsLockedRows(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
 	for _, key := range []string{"locked key", "locked row", "free"} {
-		_, err := d.store.Enqueue(t.Context(), keyedMessage(q.ID, key))
+		_, err := d.store.Enqueue(t.Context(), idempotentMessage(q.ID, key))
 		require.NoError(t, err)
 		settle(t, d.store, completions(claim(t, d.store, q.ID, 1, time.Minute))...)
 	}

@@ -98,7 +98,7 @@ func TestOrderPlan_OrderedPlansArePinned(t *testing.T) {
 				if at == "planned empty" && ids == "'{}'" {
 					which = repeat(batch, "0") // no keys exist yet
 				}
-				check("enqueue_ordered", batch, 40, "'{"+id+"}'", repeat(batch, "x"), none, none, none, none, none, none, none, none,
+				check("enqueue_keyed", batch, 40, "'{"+id+"}'", repeat(batch, "x"), none, none, none, none, none, none, none, none,
 					repeat(batch, "100"), none, none, which, none, repeat(batch, "1"), none, none, none, none, "NULL")
 				keys("SELECT string_agg(key_id::text, ',') FROM (SELECT key_id FROM queuebox.ordering_key ORDER BY key_id LIMIT 50) k")
 				check("promote", batch, 16)
@@ -109,7 +109,7 @@ func TestOrderPlan_OrderedPlansArePinned(t *testing.T) {
 				check("groups_claimed", batch, 8, repeat(batch, id), names(batch))
 				check("queue_keys", batch, 2, id, "''", "50")
 				check("key_scan", batch, 16, "'{1}'", "50", "0", "'{1000000}'", "150", "0")
-				check("complete_ordered", batch, 40, ids, positions, tokens, "false")
+				check("complete_keyed", batch, 40, ids, positions, tokens, "false")
 				for _, action := range []string{"1", "3"} {
 					check("settle", batch, 40, ids, positions, tokens, repeat(batch, action), null, null, null, null)
 				}

@@ -233,7 +233,7 @@ func TestOrderRace_EnqueueDuringOpenSettlement(t *testing.T) {
 func (s *session) enqueueByHand(t testing.TB, queueID int64, key string) {
 	t.Helper()
 	s.run(t, "key_create_and_lock", []int64{queueID}, []string{key}, "")
-	s.run(t, "enqueue_ordered", []int64{queueID}, [][]byte{{}}, []int32{}, []string{}, []*string{}, []int32{}, []*int64{},
+	s.run(t, "enqueue_keyed", []int64{queueID}, [][]byte{{}}, []int32{}, []string{}, []*string{}, []int32{}, []*int64{},
 		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []*string{}, []*string{}, []int32{1}, []bool{},
 		[]int16{1}, []*string{}, []*string{}, []*int64{}, []string{}, nil)
 }

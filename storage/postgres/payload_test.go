@@ -24,11 +24,11 @@ func TestPayload_LargePayloadIsStoredOnce(t *testing.T) {
 			enqueue(t, s, q.ID, len(payloads), func(i int, m *storage.NewMessage) { m.Payload = payloads[i] }, change)
 		}
 	}
-	keyed := direct(func(i int, m *storage.NewMessage) { m.IdempotencyKey = fmt.Sprint(i) })
+	idempotent := direct(func(i int, m *storage.NewMessage) { m.IdempotencyKey = fmt.Sprint(i) })
 	arrivals := map[string]func(storage.Queue){
-		"plain":   direct(func(int, *storage.NewMessage) {}),
-		"keyed":   func(q storage.Queue) { keyed(q); keyed(q) },
-		"ordered": direct(func(i int, m *storage.NewMessage) { m.OrderingKey = fmt.Sprint(i) }),
+		"plain":      direct(func(int, *storage.NewMessage) {}),
+		"idempotent": func(q storage.Queue) { idempotent(q); idempotent(q) },
+		"ordered":    direct(func(i int, m *storage.NewMessage) { m.OrderingKey = fmt.Sprint(i) }),
 		"client": func(q storage.Queue) {
 			for _, p := range payloads {
 				d.exec(t, "SELECT queuebox.enqueue($1, $2::bytea)", q.Name, p)

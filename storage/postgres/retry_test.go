@@ -57,7 +57,7 @@ func TestRetry_Failures(t *testing.T) {
 			return err
 		}
 		for i, key := range []string{"", s.name} {
-			t.Run(fmt.Sprintf("%s keyed %d", s.name, i), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s with key %d", s.name, i), func(t *testing.T) {
 				for _, code := range []string{"40001", "40P01"} {
 					d.failInserts(t, code, 2)
 					if key != "" {

@@ -71,11 +71,11 @@ type statements struct {
 	QueueKeysAdvance statement[core.ChangedQueue, none]
 
 	// enqueue.sql
-	EnqueueLock    statement[enqueueLockArgs, none]
-	Enqueue        statement[enqueueArgs, insertedRow]
-	EnqueueKeyed   statement[enqueueKeyedArgs, insertedRow]
-	EnqueueOrdered statement[enqueueOrderedArgs, insertedRow]
-	FindLocked     statement[none, none]
+	EnqueueLock       statement[enqueueLockArgs, none]
+	Enqueue           statement[enqueueArgs, insertedRow]
+	EnqueueIdempotent statement[enqueueIdempotentArgs, insertedRow]
+	EnqueueKeyed      statement[enqueueKeyedArgs, insertedRow]
+	FindLocked        statement[none, none]
 
 	// groups.sql
 	GroupLock      statement[keyNamesArgs, none]
@@ -225,7 +225,7 @@ type statements struct {
 	Settle            statement[settleArgs, settleRow]
 	SettleWait        statement[settleArgs, settleRow]
 	Complete          statement[heldArgs, completeRow]
-	CompleteOrdered   statement[completeOrderedArgs, completeOrderedRow]
+	CompleteKeyed     statement[completeKeyedArgs, completeKeyedRow]
 	CompleteFollowUps statement[followUpsArgs, none]
 	Diagnose          statement[heldArgs, factsRow]
 

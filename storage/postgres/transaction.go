@@ -17,7 +17,7 @@ import (
 // What a message adds to a value of the sequence message_position.
 const (
 	offsetUnkeyed int16 = 0
-	offsetOrdered int16 = 1
+	offsetKeyed   int16 = 1
 	// offsetCounted marks a message that a group or a batch counts. It may have an ordering key too.
 	offsetCounted int16 = 3
 )
@@ -27,7 +27,7 @@ func positionOffset(m *storage.NewMessage) int16 {
 	case m.InGroup() || m.Batch.Key != "" || m.AfterBatch != "":
 		return offsetCounted
 	case m.OrderingKey != "":
-		return offsetOrdered
+		return offsetKeyed
 	default:
 		return offsetUnkeyed
 	}

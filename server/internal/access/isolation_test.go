@@ -249,7 +249,7 @@ func TestIsolation_FullBatchQueueRefusesOnlyItsPrincipal(t *testing.T) {
 	h.requireRefused(h.flood(20, enqueue), 10, api.ReasonTooManyWaiters, "batches")
 	h.requireOtherWorks()
 	h.calls.Go(func() { _, _ = h.EnqueueOne(t.Context(), h.b, storage.NewMessage{Queue: "b", OrderingKey: "k"}) })
-	h.Eventually("the lane accepts the other principal", func() bool { return h.queued("enqueue_ordered") == 10*api.MaxBatchItems+1 })
+	h.Eventually("the lane accepts the other principal", func() bool { return h.queued("enqueue_keyed") == 10*api.MaxBatchItems+1 })
 }
 
 func TestIsolation_WaitersAndStreamsLeaveRoomForOthers(t *testing.T) {

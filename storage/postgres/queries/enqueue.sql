@@ -60,7 +60,7 @@ SELECT (:queue_ids::bigint[])[coalesce(i.queue, 1)], nextval('queuebox.message_p
 FROM item i
 RETURNING position, ready_time, create_time
 
--- name: enqueue_keyed
+-- name: enqueue_idempotent
 -- Like "enqueue", but for messages with large payloads or idempotency keys. If there are no keys,
 -- :positions and :idempotency_keys are empty. Otherwise this transaction has already inserted the
 -- keys and assigned the positions.
@@ -94,8 +94,8 @@ SELECT i.queue_id, i.position, i.ready_time, i.now, i.expire_time,
 FROM item i
 RETURNING position, ready_time, create_time
 
--- name: enqueue_ordered
--- Like enqueue_keyed, but some messages have ordering keys, groups or batches. The caller has
+-- name: enqueue_keyed
+-- Like enqueue_idempotent, but some messages have ordering keys, groups or batches. The caller has
 -- locked the ordering keys with key_create_and_lock or lock_completion. Positions are assigned
 -- under the key locks, so within a key they follow commit order (O5).
 --

@@ -232,7 +232,7 @@ FOR UPDATE OF i
 -- :groups and :after_batches hold the new values of those columns, and may be empty.
 --
 -- The caller has locked the ordering keys and runs "promote" afterward. Messages are parked as in
--- enqueue_ordered. In a BLOCK_ON_DEAD queue, a dead message that would have been the head blocks
+-- enqueue_keyed. In a BLOCK_ON_DEAD queue, a dead message that would have been the head blocks
 -- its ordering key (O7).
 --
 -- The statement fails with a NOT NULL violation on stage if an ordering key is missing or not

@@ -166,7 +166,7 @@ checked AS MATERIALIZED (
 removed AS (
     DELETE FROM queuebox.message m
     WHERE m.ctid = ANY ((SELECT j.tids FROM checked j)::tid[])
-    RETURNING m.position{{if eq . "ordered"}}, m.key_id, m.stage, m.queue_id, m.group_key, m.flow{{end}}
+    RETURNING m.position{{if eq . "keyed"}}, m.key_id, m.stage, m.queue_id, m.group_key, m.flow{{end}}
 ),
 completed AS (
     INSERT INTO queuebox.completed ({{fixed_columns}}, progress, attempt_history,
@@ -179,27 +179,27 @@ completed AS (
     FROM queuebox.message m
     WHERE m.ctid = ANY ((SELECT j.tids FROM checked j)::tid[])
 )
-{{- if eq . "ordered"}}, {{promote_next}}{{end}}
+{{- if eq . "keyed"}}, {{promote_next}}{{end}}
 SELECT clock_timestamp() AS now, (SELECT j.now FROM checked j) AS settle_time, count(*) AS count,
     CASE WHEN count(*) < cardinality(:positions) THEN array_agg(r.position) END AS applied,
     CASE WHEN count(*) < cardinality(:positions)
         THEN ARRAY(SELECT l.position FROM locked l WHERE l.lease_end <= (SELECT j.now FROM checked j)) END AS expired
-    {{- if eq . "ordered"}},
+    {{- if eq . "keyed"}},
     (SELECT array_agg(DISTINCT p.queue_id) FROM promoted p WHERE p.group_key IS NULL) AS ready_queues,
     (SELECT array_agg(n.key_id) FROM successors n WHERE n.postponed) AS postponed_keys,
     CASE WHEN :reports::boolean THEN {{report (ended "removed" state.completed) (moved "promoted" "false")}} END AS reported
     {{- end}}
 FROM removed r
 
--- name: complete_ordered
+-- name: complete_keyed
 -- Variant of "complete" for keyed messages, run after lock_keys. It also promotes the
 -- next message of each key (promote_next) and returns the queues with a new head. :reports is false
 -- if the transaction will lock no group. A key whose next message is a member is then woken and
 -- returned instead.
-{{template "complete" "ordered"}}
+{{template "complete" "keyed"}}
 
 -- part: promote_next
--- The CTEs that complete_ordered adds to "complete". Each completed message was the head of its
+-- The CTEs that complete_keyed adds to "complete". Each completed message was the head of its
 -- ordering key, so the first parked message becomes the head (O5), unless a dead message blocks the
 -- key (O7). The caller has locked the keys with lock_keys.
 --

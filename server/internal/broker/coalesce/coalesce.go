@@ -95,9 +95,9 @@ type Batcher struct {
 	cancel context.CancelFunc
 	lanes  map[string]anyLane
 
-	enqueue, enqueueOrdered, enqueueKeyed *lane[*enqueueCall]
-	settle                                [settleKinds]*lane[*settleCall]
-	renew                                 *lane[*renewCall]
+	enqueue, enqueueKeyed, enqueueIdempotent *lane[*enqueueCall]
+	settle                                   [settleKinds]*lane[*settleCall]
+	renew                                    *lane[*renewCall]
 	// lockWait runs the calls that left their batch because another transaction has locked their
 	// ordering key or idempotency key. Each call runs in its own statement, and maxLockWaits limits
 	// how many run at a time.
@@ -119,8 +119,8 @@ type anyLane interface {
 // in which calls of one kind wait to be batched.
 func LaneNames() []string {
 	return []string{
-		"enqueue", "enqueue_ordered", "enqueue_keyed",
-		"settle", "settle_ordered", "settle_follow_ups",
+		"enqueue", "enqueue_keyed", "enqueue_idempotent",
+		"settle", "settle_keyed", "settle_follow_ups",
 		"renew", "lock_wait",
 	}
 }
@@ -134,10 +134,10 @@ func New(ctx context.Context, cfg Config) *Batcher {
 		concurrency, items = unbatchedConcurrency, 1
 	}
 	b.enqueue = addLane(ctx, b, "enqueue", concurrency, items, b.runEnqueue)
-	b.enqueueOrdered = addLane(ctx, b, "enqueue_ordered", concurrency, items, b.runEnqueue)
 	b.enqueueKeyed = addLane(ctx, b, "enqueue_keyed", concurrency, items, b.runEnqueue)
+	b.enqueueIdempotent = addLane(ctx, b, "enqueue_idempotent", concurrency, items, b.runEnqueue)
 	b.settle[plain] = addLane(ctx, b, "settle", concurrency, items, b.runSettle)
-	b.settle[ordered] = addLane(ctx, b, "settle_ordered", concurrency, items, b.runSettle)
+	b.settle[keyed] = addLane(ctx, b, "settle_keyed", concurrency, items, b.runSettle)
 	b.settle[withFollowUps] = addLane(ctx, b, "settle_follow_ups", followUpConcurrency, 1, b.runSettle)
 	b.renew = addLane(ctx, b, "renew", concurrency, items, b.runRenew)
 	b.lockWait = addLane(ctx, b, "lock_wait", maxLockWaits, 1,

@@ -28,13 +28,13 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 		size.bytes += m.WireBytes
 		switch {
 		case m.IdempotencyKey != "":
-			l = b.enqueueKeyed
+			l = b.enqueueIdempotent
 		case l == b.enqueue && m.Keyed():
-			l = b.enqueueOrdered
+			l = b.enqueueKeyed
 		}
 	}
 	err := storage.ErrLocked
-	if l != b.enqueueKeyed || !b.lockedKeys.containsAny(ms) {
+	if l != b.enqueueIdempotent || !b.lockedKeys.containsAny(ms) {
 		err = l.do(ctx, key, size, call)
 	}
 	if errors.Is(err, storage.ErrLocked) {

@@ -12,11 +12,11 @@ import (
 )
 
 // Kinds of settlement. A settlement is withFollowUps if it also enqueues follow-up messages.
-// Otherwise it is ordered if its message has any key (see [storage.NewMessage.Keyed]), and plain if
+// Otherwise it is keyed if its message is (see [storage.NewMessage.Keyed]), and plain if
 // not. A batch never mixes kinds.
 const (
 	plain = iota
-	ordered
+	keyed
 	withFollowUps
 	settleKinds
 )
@@ -33,7 +33,7 @@ func (b *Batcher) Settle(ctx context.Context, conn any, items []storage.Settleme
 		case len(items[i].FollowUps) > 0:
 			kind = withFollowUps
 		case b.caps.Keyed(items[i].Ref):
-			kind = ordered
+			kind = keyed
 		}
 		indexes[kind] = append(indexes[kind], i)
 	}

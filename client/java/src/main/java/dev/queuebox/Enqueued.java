@@ -12,7 +12,7 @@ import java.time.Duration;
 public final class Enqueued<R> {
   private final JobQueue<?, R> queue;
   private final EnqueueResponse response;
-  private final boolean keyed;
+  private final boolean hasKey;
   private final String key;
 
   Enqueued(
@@ -22,7 +22,7 @@ public final class Enqueued<R> {
     }
     this.queue = queue;
     this.response = response;
-    keyed = !request.getIdempotencyKey().isEmpty();
+    hasKey = !request.getIdempotencyKey().isEmpty();
     key = sent.getIdempotencyKey();
   }
 
@@ -38,7 +38,7 @@ public final class Enqueued<R> {
 
   /** Returns whether the caller's idempotency key matched an existing message. */
   public boolean duplicate() {
-    return keyed && response.getDuplicate();
+    return hasKey && response.getDuplicate();
   }
 
   /** Waits for the result. See {@link JobQueue#result}. */

@@ -52,9 +52,9 @@ final class Transactions {
 
   private String enqueue(Routines routines, EnqueueRequest message, Map<String, Object> inherited)
       throws SQLException {
-    EnqueueRequest keyed = withKey(message);
-    routines.enqueue(keyed, inherited);
-    return keyed.getIdempotencyKey();
+    EnqueueRequest request = withKey(message);
+    routines.enqueue(request, inherited);
+    return request.getIdempotencyKey();
   }
 
   private static EnqueueRequest withKey(EnqueueRequest message) {

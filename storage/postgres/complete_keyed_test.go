@@ -13,7 +13,7 @@ import (
 // later one. SweepKeys promotes the message afterward (O5, O9).
 //
 // Rules: O5
-func TestCompleteOrdered_PromotionStopsAtLockedMessage(t *testing.T) {
+func TestCompleteKeyed_PromotionStopsAtLockedMessage(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "locked")
 	refs := refsOf(enqueue(t, d.store, q.ID, 3, withKey("a")))
@@ -38,7 +38,7 @@ func TestCompleteOrdered_PromotionStopsAtLockedMessage(t *testing.T) {
 // key (O7).
 //
 // Rules: O7
-func TestCompleteOrdered_CompletionOnBlockedKey(t *testing.T) {
+func TestCompleteKeyed_CompletionOnBlockedKey(t *testing.T) {
 	for _, c := range []struct {
 		name      string
 		mode      storage.OrderingMode

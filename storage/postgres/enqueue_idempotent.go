@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// keyTries is how many times retryKeyed runs a transaction if, on each run, retention cleanup
+// keyTries is how many times retryWithKeys runs a transaction if, on each run, retention cleanup
 // concurrently deletes one of the transaction's idempotency keys.
 const keyTries = 3
 
@@ -20,11 +20,11 @@ const keyTries = 3
 // After a timeout, the transaction rolls back, which releases its locks, and is retried.
 const briefLockTimeout = 10 * time.Millisecond
 
-// enqueueKeyed inserts a batch that has idempotency keys (E1 to E6). If all keys are new and
+// enqueueIdempotent inserts a batch that has idempotency keys (E1 to E6). If all keys are new and
 // distinct, it takes one round trip. Otherwise it falls back to deduplicate, which takes two.
-func (s *Store) enqueueKeyed(ctx context.Context, p storage.EnqueueParams) (out storage.EnqueueResult, err error) {
+func (s *Store) enqueueIdempotent(ctx context.Context, p storage.EnqueueParams) (out storage.EnqueueResult, err error) {
 	ordering := orderingKeys(p.Messages)
-	err = retryKeyed(ctx, "enqueue", len(ordering) > 0, p.LockWait, func(wait storage.LockWait) (again bool, err error) {
+	err = retryWithKeys(ctx, "enqueue", len(ordering) > 0, p.LockWait, func(wait storage.LockWait) (again bool, err error) {
 		t, rows, err := s.insertIfKeysNew(ctx, p.Messages, ordering, wait)
 		switch {
 		case err != nil:
@@ -38,12 +38,12 @@ func (s *Store) enqueueKeyed(ctx context.Context, p storage.EnqueueParams) (out 
 	return out, mapMissingQueue("enqueue", err)
 }
 
-// retryKeyed runs tx, a transaction that locks idempotency keys. It runs tx again if tx reports
+// retryWithKeys runs tx, a transaction that locks idempotency keys. It runs tx again if tx reports
 // that retention deleted one of those keys between two statements.
 //
-// Set ordered if tx also locks ordering keys. retryKeyed then retries after lock timeouts too, so
+// Set ordered if tx also locks ordering keys. retryWithKeys then retries after lock timeouts too, so
 // that tx need not keep the ordering keys locked during a long wait for an idempotency key (E6).
-func retryKeyed(ctx context.Context, op string, ordered bool, wait storage.LockWait, tx func(storage.LockWait) (again bool, err error)) error {
+func retryWithKeys(ctx context.Context, op string, ordered bool, wait storage.LockWait, tx func(storage.LockWait) (again bool, err error)) error {
 	try := func(wait storage.LockWait) error {
 		for range keyTries {
 			if again, err := tx(wait); err != nil || !again {
@@ -82,15 +82,15 @@ func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessa
 	rows := make([]insertedRow, 0, len(messages))
 	t, err := s.change(ctx, "enqueue", func(t *transaction) []step {
 		insert := t.insert(messages, ordering, reservedArgs{IdempotencyKeys: keys.Keys}, &rows)
-		return slices.Concat(s.beginKeyed(ordering, wait), reserve, insert, t.finishInsert(messages))
+		return slices.Concat(s.beginWithKeys(ordering, wait), reserve, insert, t.finishInsert(messages))
 	})
 	return t, rows, err
 }
 
-// beginKeyed returns the steps that set the lock timeout and lock the ordering keys. These steps
+// beginWithKeys returns the steps that set the lock timeout and lock the ordering keys. These steps
 // must come first in the transaction, because message positions must be allocated while the
 // ordering keys are locked.
-func (s *Store) beginKeyed(ordering namedKeys, wait storage.LockWait) []step {
+func (s *Store) beginWithKeys(ordering namedKeys, wait storage.LockWait) []step {
 	if len(ordering) > 0 {
 		return s.lockOrCreateKeys(ordering, wait)
 	}
@@ -110,14 +110,14 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 	var (
 		now  time.Time
 		rows []insertedRow
-		plan keyedPlan
+		plan idempotencyPlan
 	)
 	reserved := s.reserve(messages)
-	first := append(s.beginKeyed(ordering, wait), reserved.steps(wait, len(ordering) > 0)...)
+	first := append(s.beginWithKeys(ordering, wait), reserved.steps(wait, len(ordering) > 0)...)
 	first = append(first, s.sql.Now.one(none{}, &now))
 	t, err := s.change(ctx, "enqueue", func(t *transaction) []step {
 		return append(slices.Clip(first), after(func() []step {
-			plan = planKeyed(messages, reserved, now)
+			plan = planIdempotent(messages, reserved, now)
 			again = plan.again
 			if plan.again || plan.Reused {
 				return rollback()
@@ -125,7 +125,7 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 			if len(plan.New) == 0 {
 				return s.confirmDuplicates()
 			}
-			return append(t.insertKeyed(messages, &plan, reserved, ordering, &rows), t.finishIf(changesCounts(messages))...)
+			return append(t.insertPlanned(messages, &plan, reserved, ordering, &rows), t.finishIf(changesCounts(messages))...)
 		}))
 	})
 	if err != nil || again {
@@ -260,9 +260,9 @@ func (r *reservation) steps(wait storage.LockWait, ordering bool) []step {
 	return steps
 }
 
-// insertKeyed returns the steps that reassign expired idempotency keys and insert the plan's new
+// insertPlanned returns the steps that reassign expired idempotency keys and insert the plan's new
 // messages. The ordering argument lists the locked ordering keys.
-func (t *transaction) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, reserved *reservation, ordering namedKeys, rows *[]insertedRow) []step {
+func (t *transaction) insertPlanned(messages []storage.NewMessage, plan *idempotencyPlan, reserved *reservation, ordering namedKeys, rows *[]insertedRow) []step {
 	if len(plan.New) == 0 {
 		return nil
 	}
@@ -279,9 +279,9 @@ func (t *transaction) insertKeyed(messages []storage.NewMessage, plan *keyedPlan
 	return append(steps, t.insert(insert, ordering, args, rows)...)
 }
 
-// keyedPlan classifies each message of a batch as new, a duplicate, or a reuse of an idempotency
+// idempotencyPlan classifies each message of a batch as new, a duplicate, or a reuse of an idempotency
 // key with different content.
-type keyedPlan struct {
+type idempotencyPlan struct {
 	core.EnqueuePlan
 	now      time.Time // the create time of the new messages
 	again    bool
@@ -295,7 +295,7 @@ type reassignArgs struct {
 	Hashes    [][]byte
 }
 
-func planKeyed(messages []storage.NewMessage, reserved *reservation, now time.Time) (p keyedPlan) {
+func planIdempotent(messages []storage.NewMessage, reserved *reservation, now time.Time) (p idempotencyPlan) {
 	p.now = now
 	p.EnqueuePlan = core.PlanEnqueue(messages, func(i int, k core.Key) core.KeyOwner {
 		if reserved.allNew {
@@ -325,7 +325,7 @@ func planKeyed(messages []storage.NewMessage, reserved *reservation, now time.Ti
 
 // reassignKeys returns a step that assigns existing idempotency keys to new messages, or nil if there
 // are no keys to reassign. A key is reassigned if its original message is no longer retained (E5).
-func (s *Store) reassignKeys(p *keyedPlan) []step {
+func (s *Store) reassignKeys(p *idempotencyPlan) []step {
 	if len(p.reassign.Keys) == 0 {
 		return nil
 	}
