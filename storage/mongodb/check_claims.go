@@ -28,5 +28,5 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (re
 			}
 		}
 	}
-	return s.fence.ExplainLost(ctx, claims, lost, res)
+	return s.claimWriter.ExplainLost(ctx, claims, lost, res)
 }

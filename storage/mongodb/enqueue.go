@@ -148,7 +148,7 @@ func (t *tx) insert(n *storage.NewMessage) *message {
 	columns := column.Encode(n)
 	q.Enqueued++
 	m := &message{
-		// Always assign an even position. core.Fence takes an odd position to mean that the message is
+		// Always assign an even position. core.ClaimWriter takes an odd position to mean that the message is
 		// keyed, and settles such messages in separate batches. That is unnecessary on
 		// MongoDB, where the queue's lock covers all of its ordering keys.
 		ID: id[int64]{q.Queue, kindMessage, core.PositionOf(q.Enqueued, false)}, Queue: q.Queue,

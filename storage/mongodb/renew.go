@@ -9,7 +9,7 @@ import (
 
 // Renew implements storage.Messages.
 func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
-	return s.fence.Renew(ctx, p)
+	return s.claimWriter.Renew(ctx, p)
 }
 
 func (d claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode core.LockMode) (res storage.RenewResult, err error) {

@@ -16,7 +16,7 @@ import (
 
 // Settle implements storage.Messages.
 func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
-	return s.fence.Settle(ctx, p)
+	return s.claimWriter.Settle(ctx, p)
 }
 
 // claimDriver implements core.ClaimDriver.

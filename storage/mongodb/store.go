@@ -38,7 +38,7 @@ type Store struct {
 	log        *slog.Logger
 
 	turns, pacing turns
-	fence         *core.Fence
+	claimWriter   *core.ClaimWriter
 	retention     core.Retention
 	clearing      core.Clearing
 	ingestTurns   core.IngestTurns
@@ -113,7 +113,7 @@ func connect(ctx context.Context, cfg Config, extra *options.ClientOptions) (*St
 	if o.MaxPoolSize != nil && *o.MaxPoolSize > 0 {
 		s.poolSize = int(*o.MaxPoolSize)
 	}
-	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 8})
+	s.claimWriter = core.NewClaimWriter(claimDriver{s}, core.ClaimWriterConfig{MaxLockWaits: 8})
 	s.retention = core.Retention{
 		Now:    s.Now,
 		Search: s.searchExpired,

@@ -31,5 +31,5 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 			gone = append(gone, row.Ord-1)
 		}
 	}
-	return s.fence.ExplainLost(ctx, claims, gone, out)
+	return s.claimWriter.ExplainLost(ctx, claims, gone, out)
 }

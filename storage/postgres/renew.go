@@ -10,7 +10,7 @@ import (
 
 // Renew implements storage.Messages.
 func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
-	return s.fence.Renew(ctx, p)
+	return s.claimWriter.Renew(ctx, p)
 }
 
 type renewArgs struct {

@@ -15,7 +15,7 @@ type claimDriver struct{ *Store }
 
 // Settle implements storage.Messages.
 func (s *Store) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
-	return s.fence.Settle(ctx, p)
+	return s.claimWriter.Settle(ctx, p)
 }
 
 // WaitRow implements core.ClaimDriver.

@@ -53,9 +53,9 @@ type Store struct {
 	listenPooler poolerMode
 	hasListenURL bool
 
-	log   *slog.Logger
-	caps  storage.Capabilities
-	fence *core.Fence
+	log         *slog.Logger
+	caps        storage.Capabilities
+	claimWriter *core.ClaimWriter
 	// limited holds the queues that had an in-flight or rate limit at their last claim. It only
 	// selects which statement to try first; the statements enforce the limits.
 	limited queueSet
@@ -143,7 +143,7 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 	// A claim statement can briefly lock messages that a concurrent claim has just leased. Settle
 	// and Renew can therefore find many of their rows locked for a moment. BatchedRetries makes
 	// them retry those rows a few times even if the caller has set its own lock timeout.
-	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
+	s.claimWriter = core.NewClaimWriter(claimDriver{s}, core.ClaimWriterConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
 	if s.expected, err = loadSchema(t.schema); err != nil {
 		return nil, err
 	}

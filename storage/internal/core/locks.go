@@ -58,9 +58,9 @@ func recoverInto(err *error) {
 //
 // Another transaction can lock the row before try does, so both steps repeat until try reports done
 // or a step fails. If ctx ends between attempts, WhenUnlocked returns nil.
-func (f *Fence) WhenUnlocked(ctx context.Context, ref storage.Ref, try func() (done bool, err error)) error {
+func (w *ClaimWriter) WhenUnlocked(ctx context.Context, ref storage.Ref, try func() (done bool, err error)) error {
 	for range (retry.Policy{Delay: 3 * time.Millisecond, JitterPercent: 66}).Attempts(ctx) {
-		if err := f.driver.WaitRow(ctx, ref); err != nil {
+		if err := w.driver.WaitRow(ctx, ref); err != nil {
 			return err
 		}
 		if done, err := try(); done || err != nil {

@@ -30,7 +30,7 @@ type operation[I, R any] interface {
 
 // call tracks the items of one Settle or Renew. Its methods take and return indexes into items.
 type call[I, R any] struct {
-	fence   *Fence
+	writer  *ClaimWriter
 	op      operation[I, R]
 	items   []I
 	timeout storage.LockWait
@@ -42,12 +42,12 @@ type call[I, R any] struct {
 // resolve settles or renews the items and returns a result for each. It first tries to update all
 // of their rows, skipping locked ones, and looks up the reason for any failures. It then retries
 // the locked rows as a batch. Finally, it waits separately for each row that is still locked.
-func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items []I, timeout storage.LockWait) (result[R], error) {
-	first, err := op.try(ctx, f.driver, items, LockMode{KeyTimeout: timeout})
+func resolve[I, R any](ctx context.Context, w *ClaimWriter, op operation[I, R], items []I, timeout storage.LockWait) (result[R], error) {
+	first, err := op.try(ctx, w.driver, items, LockMode{KeyTimeout: timeout})
 	if err != nil {
 		return result[R]{}, err
 	}
-	c := &call[I, R]{fence: f, op: op, items: items, timeout: timeout, out: first}
+	c := &call[I, R]{writer: w, op: op, items: items, timeout: timeout, out: first}
 	locked, err := c.diagnose(ctx, c.undecided())
 	if err != nil && len(locked) < len(items) {
 		// Some items may already be committed, so do not return err. It may be ErrUnavailable,
@@ -66,7 +66,7 @@ func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items 
 
 // try settles or renews the given items and returns those that still have no result.
 func (c *call[I, R]) try(ctx context.Context, indexes []int, waitForRow bool) ([]int, error) {
-	res, err := c.op.try(ctx, c.fence.driver, pick(c.items, indexes), LockMode{WaitForRow: waitForRow, KeyTimeout: c.timeout})
+	res, err := c.op.try(ctx, c.writer.driver, pick(c.items, indexes), LockMode{WaitForRow: waitForRow, KeyTimeout: c.timeout})
 	if err != nil {
 		return indexes, err
 	}
@@ -81,7 +81,7 @@ func (c *call[I, R]) diagnose(ctx context.Context, indexes []int) ([]int, error)
 		return nil, nil
 	}
 	_, settling := any(c.op).(settlements)
-	facts, now, err := c.fence.driver.ClaimFacts(ctx, Map(indexes, func(i int) storage.HeldClaim { return c.op.claim(&c.items[i]) }), settling)
+	facts, now, err := c.writer.driver.ClaimFacts(ctx, Map(indexes, func(i int) storage.HeldClaim { return c.op.claim(&c.items[i]) }), settling)
 	if err != nil {
 		return indexes, err
 	}
@@ -98,7 +98,7 @@ func (c *call[I, R]) diagnose(ctx context.Context, indexes []int) ([]int, error)
 // locked, the locks usually belong to one Claim transaction that is about to commit. Retrying the
 // batch is then cheaper than waiting for each row.
 func (c *call[I, R]) retryLocked(ctx context.Context, locked []int) (_ []int, err error) {
-	config := c.fence.config
+	config := c.writer.config
 	policy := retry.Policy{Delay: time.Millisecond, MaxDelay: time.Second, MaxRetries: config.Retries}
 	if c.timeout > 0 {
 		policy.MaxRetries = config.BatchedRetries
@@ -128,7 +128,7 @@ func (c *call[I, R]) wait(ctx context.Context, locked []int) error {
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, MaxRowWait)
 	defer cancel()
-	err := c.fence.lockWaits.each(waitCtx, locked, func(i int) error { return ignoreUnavailable(c.waitOne(waitCtx, i)) })
+	err := c.writer.lockWaits.each(waitCtx, locked, func(i int) error { return ignoreUnavailable(c.waitOne(waitCtx, i)) })
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (c *call[I, R]) waitOne(ctx context.Context, i int) error {
 		_, err := c.try(ctx, []int{i}, true)
 		return err
 	}
-	return c.fence.WhenUnlocked(ctx, c.op.claim(&c.items[i]).Ref, func() (bool, error) {
+	return c.writer.WhenUnlocked(ctx, c.op.claim(&c.items[i]).Ref, func() (bool, error) {
 		left, err := c.try(ctx, []int{i}, false)
 		if err == nil {
 			left, err = c.diagnose(ctx, left)

@@ -107,7 +107,7 @@ func (s *Store) withMessageLock(
 	ctx, cancel := context.WithTimeout(ctx, s.limits.MessageWait)
 	defer cancel()
 	done := false
-	err = s.fence.WhenUnlocked(ctx, ref, func() (_ bool, err error) {
+	err = s.claimWriter.WhenUnlocked(ctx, ref, func() (_ bool, err error) {
 		ready, err = s.change(ctx, op, TxShort, func(c *session) (txAction, error) {
 			keys, err := c.lockKeys(ctx, []storage.Ref{ref}, waitLocked)
 			if err != nil {

@@ -44,5 +44,5 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 	if err != nil {
 		return storage.RenewResult{}, err
 	}
-	return s.fence.ExplainLost(ctx, claims, lost, storage.RenewResult{Items: items, Now: now})
+	return s.claimWriter.ExplainLost(ctx, claims, lost, storage.RenewResult{Items: items, Now: now})
 }

@@ -17,7 +17,7 @@ const (
 
 // Renew implements storage.Messages.
 func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
-	return s.fence.Renew(ctx, p)
+	return s.claimWriter.Renew(ctx, p)
 }
 
 // TryRenew implements core.ClaimDriver. It locks the rows, extends the leases and reads them back.

@@ -61,7 +61,7 @@ type Limits struct {
 	SweepRows int
 	// Pause is the delay between consecutive transactions of Sweep, SweepKeys or Retain.
 	Pause time.Duration
-	// Completions is [core.FenceConfig.MaxCompletions].
+	// Completions is [core.ClaimWriterConfig.MaxCompletions].
 	Completions int
 	// MessageWait limits how long Cancel or Revoke waits to lock a message that has an ordering
 	// key.

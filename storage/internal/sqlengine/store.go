@@ -29,7 +29,7 @@ type Store struct {
 	log           *slog.Logger
 	counters      counterCheck
 	schemaMonitor schema.Monitor
-	fence         *core.Fence
+	claimWriter   *core.ClaimWriter
 	retention     core.Retention
 	clearing      core.Clearing
 	ingestTurns   core.IngestTurns
@@ -83,7 +83,7 @@ func newStore(e *Engine, limits Limits, log *slog.Logger) *Store {
 	// locked (MinRetryRows: 1). On MariaDB, for example, a claim's index scan also locks the leased
 	// rows that it skips, and keeps those locks until it commits. The reason is that InnoDB
 	// releases locks on non-matching rows early only in primary key scans.
-	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{
+	s.claimWriter = core.NewClaimWriter(claimDriver{s}, core.ClaimWriterConfig{
 		MaxLockWaits: 4, MinRetryRows: 1, Retries: 6, MaxCompletions: limits.Completions,
 	})
 	return s

@@ -22,7 +22,7 @@ type LockMode struct {
 	KeyTimeout storage.LockWait
 }
 
-// ClaimDriver performs the database operations behind a [Fence].
+// ClaimDriver performs the database operations behind a [ClaimWriter].
 //
 // The Try methods MUST lock each message before they check its token and lease (S13). They return
 // one result per item. An item keeps a zero Status if its message was locked or its claim did not
@@ -45,12 +45,12 @@ type ClaimDriver interface {
 	ClaimFacts(ctx context.Context, claims []storage.HeldClaim, durable bool) ([]Facts, time.Time, error)
 }
 
-// FenceConfig tunes a [Fence] to a database's locking behavior.
-type FenceConfig struct {
+// ClaimWriterConfig tunes a [ClaimWriter] to a database's locking behavior.
+type ClaimWriterConfig struct {
 	// MaxLockWaits limits how many items wait for a locked row at once, across all Settle and Renew
 	// calls. Each wait occupies a database connection.
 	MaxLockWaits int
-	// If a Settle or Renew call finds at least MinRetryRows rows locked, the Fence retries them
+	// If a Settle or Renew call finds at least MinRetryRows rows locked, the ClaimWriter retries them
 	// together, with exponential backoff from 1 ms. The maximum number of retries is BatchedRetries
 	// if the call sets its own lock timeout (storage.LockWait), and Retries otherwise.
 	MinRetryRows, Retries, BatchedRetries int
@@ -59,25 +59,25 @@ type FenceConfig struct {
 	MaxCompletions int
 }
 
-// Fence implements Settle and Renew for databases with row locks. One ClaimDriver call usually
-// applies every item of a request. If the driver skips an item, Fence finds out whether the claim
+// ClaimWriter implements Settle and Renew for databases with row locks. One ClaimDriver call usually
+// applies every item of a request. If the driver skips an item, ClaimWriter finds out whether the claim
 // has ended or the row was locked. It retries the items whose rows were locked.
-type Fence struct {
+type ClaimWriter struct {
 	driver                 ClaimDriver
-	config                 FenceConfig
+	config                 ClaimWriterConfig
 	lockWaits, completions limiter
 }
 
-// NewFence returns a Fence to be shared by all calls of one store.
-func NewFence(d ClaimDriver, c FenceConfig) *Fence {
-	return &Fence{driver: d, config: c, lockWaits: make(limiter, c.MaxLockWaits), completions: make(limiter, cmp.Or(c.MaxCompletions, 4))}
+// NewClaimWriter returns a ClaimWriter to be shared by all calls of one store.
+func NewClaimWriter(d ClaimDriver, c ClaimWriterConfig) *ClaimWriter {
+	return &ClaimWriter{driver: d, config: c, lockWaits: make(limiter, c.MaxLockWaits), completions: make(limiter, cmp.Or(c.MaxCompletions, 4))}
 }
 
 // Renew implements [storage.Messages]. If several items refer to the same claim, only the last is
 // applied, with the checkpoints of all, and all of them receive its result.
-func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
+func (w *ClaimWriter) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
 	if len(p.Items) == 0 {
-		now, err := f.driver.Now(ctx)
+		now, err := w.driver.Now(ctx)
 		return storage.RenewResult{Now: now}, err
 	}
 	distinct := make([]storage.Renewal, 0, len(p.Items))
@@ -96,7 +96,7 @@ func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 		distinct[k] = it
 		index[i] = k
 	}
-	res, err := resolve(ctx, f, renewals{}, distinct, p.LockWait)
+	res, err := resolve(ctx, w, renewals{}, distinct, p.LockWait)
 	if err == nil && len(distinct) < len(p.Items) {
 		res.Items = pick(res.Items, index)
 	}
@@ -106,11 +106,11 @@ func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 // ExplainLost helps a backend implement CheckClaims. The lost argument holds the indexes of the
 // claims that the backend found to be no longer held. ExplainLost looks up why each of those claims
 // ended and returns res with the reasons filled in.
-func (f *Fence) ExplainLost(ctx context.Context, claims []storage.HeldClaim, lost []int, res storage.RenewResult) (storage.RenewResult, error) {
+func (w *ClaimWriter) ExplainLost(ctx context.Context, claims []storage.HeldClaim, lost []int, res storage.RenewResult) (storage.RenewResult, error) {
 	if len(lost) == 0 {
 		return res, nil
 	}
-	facts, now, err := f.driver.ClaimFacts(ctx, pick(claims, lost), false)
+	facts, now, err := w.driver.ClaimFacts(ctx, pick(claims, lost), false)
 	if err != nil {
 		return storage.RenewResult{}, err
 	}
@@ -128,9 +128,9 @@ type settleCall = call[storage.Settlement, storage.Settled]
 // Settle implements [storage.Messages]. It uses separate transactions for [Keyed] messages, for the
 // others, and for each completion that enqueues follow-up messages. As a result, a settlement that
 // needs no lock on a key, group or batch never waits for one.
-func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
+func (w *ClaimWriter) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
 	if len(p.Items) == 0 {
-		now, err := f.driver.Now(ctx)
+		now, err := w.driver.Now(ctx)
 		return storage.SettleResult{Now: now}, err
 	}
 	var unkeyed, keyed, followUps []int
@@ -145,14 +145,14 @@ func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 		}
 	}
 	if max(len(unkeyed), len(keyed)) == len(p.Items) {
-		res, err := resolve(ctx, f, settlements{}, p.Items, p.LockWait)
+		res, err := resolve(ctx, w, settlements{}, p.Items, p.LockWait)
 		return storage.SettleResult(res), err
 	}
-	c := &settleCall{fence: f, op: settlements{}, items: p.Items, timeout: p.LockWait}
+	c := &settleCall{writer: w, op: settlements{}, items: p.Items, timeout: p.LockWait}
 	c.out.Items = make([]storage.Settled, len(p.Items))
-	err := f.settleGroups(ctx, c, unkeyed, keyed)
+	err := w.settleGroups(ctx, c, unkeyed, keyed)
 	if err == nil && len(followUps) > 0 {
-		err = f.completeEach(ctx, c, followUps)
+		err = w.completeEach(ctx, c, followUps)
 	}
 	if err != nil {
 		return storage.SettleResult{}, err
@@ -164,7 +164,7 @@ func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 // settleGroups settles two groups of items in concurrent transactions: those that are [Keyed] and
 // those that are not. If one transaction commits and the other rolls back,
 // settleGroups returns nil and leaves the rolled-back items without a status.
-func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
+func (w *ClaimWriter) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
 	var errs [2]error
 	var wg sync.WaitGroup
 	for n, group := range [][]int{unkeyed, keyed} {
@@ -174,7 +174,7 @@ func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed 
 		wg.Go(func() {
 			defer recoverInto(&errs[n])
 			var res result[storage.Settled]
-			if res, errs[n] = resolve(ctx, f, c.op, pick(c.items, group), c.timeout); errs[n] == nil {
+			if res, errs[n] = resolve(ctx, w, c.op, pick(c.items, group), c.timeout); errs[n] == nil {
 				c.merge(group, res)
 			}
 		})
@@ -190,10 +190,10 @@ func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed 
 // completeEach runs one transaction for each completion that enqueues follow-up messages.
 // ErrUnavailable tells the caller that nothing changed, so completeEach returns that error only if
 // no item in the whole Settle call has a result.
-func (f *Fence) completeEach(ctx context.Context, c *settleCall, indexes []int) error {
+func (w *ClaimWriter) completeEach(ctx context.Context, c *settleCall, indexes []int) error {
 	errs := make([]error, len(c.items))
 	locked := make([]bool, len(c.items))
-	err := f.completions.each(ctx, indexes, func(i int) error {
+	err := w.completions.each(ctx, indexes, func(i int) error {
 		left, err := c.try(ctx, []int{i}, false)
 		if err == nil {
 			left, err = c.diagnose(ctx, left)

@@ -29,9 +29,9 @@ type fakeDriver struct {
 	diagnoses, waiting, maxWaiting int
 }
 
-func (d *fakeDriver) fence(maxLockWaits int) *Fence {
+func (d *fakeDriver) writer(maxLockWaits int) *ClaimWriter {
 	d.start = time.Now()
-	return NewFence(d, FenceConfig{MaxLockWaits: maxLockWaits, MinRetryRows: 1, Retries: 6})
+	return NewClaimWriter(d, ClaimWriterConfig{MaxLockWaits: maxLockWaits, MinRetryRows: 1, Retries: 6})
 }
 
 // retryTime is the sum of the six retry delays.
@@ -121,7 +121,7 @@ func failRetry(err error) func(int, int64) error {
 }
 
 // Rules: S13
-func TestFence_SettleSequence(t *testing.T) {
+func TestClaimWriter_SettleSequence(t *testing.T) {
 	const applied, unknown, locked, ms = storage.ItemApplied, storage.ItemUnknown, storage.ItemLocked, time.Millisecond
 	type locks = map[int64]time.Duration
 	type statuses = []storage.ItemStatus
@@ -176,7 +176,7 @@ func TestFence_SettleSequence(t *testing.T) {
 				d := &fakeDriver{lockedFor: c.locks, fail: c.fail, factsErr: c.factsErr}
 				p := completions(c.positions...)
 				p.LockWait = c.lockWait
-				res, err := d.fence(1).Settle(t.Context(), p)
+				res, err := d.writer(1).Settle(t.Context(), p)
 				require.ErrorIs(t, err, c.err)
 				require.Equal(t, c.elapsed, time.Since(d.start))
 				if err == nil {
@@ -197,22 +197,22 @@ func TestFence_SettleSequence(t *testing.T) {
 // ErrUnavailable would wrongly promise that nothing changed.
 //
 // Rules: D8
-func TestFence_PanicOutranksRollback(t *testing.T) {
+func TestClaimWriter_PanicOutranksRollback(t *testing.T) {
 	d := &fakeDriver{fail: func(_ int, position int64) error {
 		if position == 3 {
 			panic("boom")
 		}
 		return storage.ErrUnavailable
 	}}
-	_, err := d.fence(1).Settle(t.Context(), completions(2, 3))
+	_, err := d.writer(1).Settle(t.Context(), completions(2, 3))
 	require.ErrorContains(t, err, "panic: boom")
 }
 
 // Rules: S13
-func TestFence_CallsShareTheLockWaitLimit(t *testing.T) {
+func TestClaimWriter_CallsShareTheLockWaitLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &fakeDriver{lockedFor: map[int64]time.Duration{2: time.Second, 3: time.Second}}
-		f := d.fence(3)
+		f := d.writer(3)
 		results := make(chan storage.SettleResult)
 		for range 5 {
 			go func() {
@@ -227,34 +227,34 @@ func TestFence_CallsShareTheLockWaitLimit(t *testing.T) {
 	})
 }
 
-func TestFence_CancelledSettleStartsNoMoreWrites(t *testing.T) {
+func TestClaimWriter_CancelledSettleStartsNoMoreWrites(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	d := &fakeDriver{lockedFor: map[int64]time.Duration{2: time.Hour}}
-	res, err := d.fence(1).Settle(ctx, completions(2))
+	res, err := d.writer(1).Settle(ctx, completions(2))
 	require.NoError(t, err)
 	require.Equal(t, storage.ItemUnknown, res.Items[0].Status)
-	_, err = d.fence(1).Settle(ctx, completions(100))
+	_, err = d.writer(1).Settle(ctx, completions(100))
 	require.ErrorIs(t, err, storage.ErrUnavailable, "a completion that never started must not return a zero status")
 	require.Len(t, d.writes, 1)
 }
 
 // Rules: S11
-func TestFence_FailingItemDoesNotStopOthers(t *testing.T) {
+func TestClaimWriter_FailingItemDoesNotStopOthers(t *testing.T) {
 	d := &fakeDriver{fail: func(n int, position int64) error {
 		if position == 100 {
 			panic("boom")
 		}
 		return failAt(102, errors.ErrUnsupported)(n, position)
 	}}
-	_, err := d.fence(1).Settle(t.Context(), completions(100, 102, 104, 106, 108, 110))
+	_, err := d.writer(1).Settle(t.Context(), completions(100, 102, 104, 106, 108, 110))
 	require.ErrorContains(t, err, "panic: boom")
 	require.Len(t, d.writes, 6)
 }
 
-func TestFence_RepeatedRenewalUsesItsLastItem(t *testing.T) {
+func TestClaimWriter_RepeatedRenewalUsesItsLastItem(t *testing.T) {
 	d := &fakeDriver{}
-	res, err := d.fence(1).Renew(t.Context(), storage.RenewParams{Items: []storage.Renewal{{Lease: 1}, {Token: storage.Token{1}, Lease: 2}, {Lease: 3}}})
+	res, err := d.writer(1).Renew(t.Context(), storage.RenewParams{Items: []storage.Renewal{{Lease: 1}, {Token: storage.Token{1}, Lease: 2}, {Lease: 3}}})
 	require.NoError(t, err)
 	require.Equal(t, []time.Duration{3, 2, 3}, Map(res.Items, func(r storage.Renewed) time.Duration { return r.LeaseEnd.Sub(d.start) }))
 }
