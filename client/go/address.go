@@ -46,7 +46,7 @@ func namesResolver(target string) bool {
 	if err != nil || u.Scheme == "" || u.Scheme == "http" || u.Scheme == "https" {
 		return false
 	}
-	return resolver.Get(u.Scheme) != nil || len(u.Path) > 1 || u.Host == "" && u.Path == "/"
+	return resolver.Get(u.Scheme) != nil || len(u.Path) > 1 || (u.Host == "" && u.Path == "/")
 }
 
 // dnsResolver returns the resolver for the scheme "dns". If the application has registered its own,

@@ -125,7 +125,7 @@ func (h *Handle) save(ctx context.Context, op string, req *queueboxv1.RenewReque
 				r.lose(h, e)
 			}
 			r.mu.Unlock()
-		case e.transient() || e.busy() || credentialRejected(e) && rejected.retry():
+		case e.transient() || e.busy() || (credentialRejected(e) && rejected.retry()):
 			_ = r.client.sleep(ctx, pause.next(e.RetryDelay)) // the next iteration reports why it ended early
 		default:
 			return e

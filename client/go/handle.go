@@ -137,8 +137,8 @@ func (h *Handle) confirm(ctx context.Context) bool {
 		h.renewer.mu.Lock()
 		left := h.deadline.Sub(now())
 		// No renewal can extend a capped lease, so any remainder has to do.
-		enough := left >= h.lease/5 || h.capped && left > 0
-		if ok := h.state == held; !ok || enough && !h.mustRenew {
+		enough := left >= h.lease/5 || (h.capped && left > 0)
+		if ok := h.state == held; !ok || (enough && !h.mustRenew) {
 			h.confirmBy = time.Time{}
 			h.renewed = nil
 			h.renewer.mu.Unlock()

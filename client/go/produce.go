@@ -49,7 +49,7 @@ func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op str
 		}
 		e.MaybeApplied = maybeApplied
 		timedOut := e.Code() == codes.DeadlineExceeded
-		retry := e.Reason == ReasonPrincipalLimit || e.transient() && mayRetry(e) || timedOut && !sent
+		retry := e.Reason == ReasonPrincipalLimit || (e.transient() && mayRetry(e)) || (timedOut && !sent)
 		if delay := pause.next(e.RetryDelay); retry && now().Add(delay).Before(deadline) && c.sleep(limited, delay) == nil {
 			c.logger.DebugContext(ctx, "request failed; retrying", "call", op, "error", e)
 			continue
@@ -58,7 +58,7 @@ func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op str
 		// not enough, because the server can report that the deadline of ctx has passed just before
 		// ctx itself is done.
 		effective, _ := limited.Deadline()
-		callerEnded := ctx.Err() != nil || timedOut && effective.Before(deadline)
+		callerEnded := ctx.Err() != nil || (timedOut && effective.Before(deadline))
 		if e.transient() && !callerEnded {
 			c.describeUnavailable(e, sent)
 		}
@@ -68,7 +68,7 @@ func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op str
 
 // changedNothing reports whether the server's response proves that the request had no effect.
 func (e *Error) changedNothing() bool {
-	return e.rejected() || e.Code() == codes.Unavailable && e.Reason != "" && e.Metadata["outcome"] == ""
+	return e.rejected() || (e.Code() == codes.Unavailable && e.Reason != "" && e.Metadata["outcome"] == "")
 }
 
 // describeUnavailable gives e the code UNAVAILABLE and a text that names the server and says what

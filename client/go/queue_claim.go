@@ -55,7 +55,7 @@ func (q *Queue[T]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error)
 // accept returns the job of h. If q cannot handle the message, accept settles it and returns nil.
 func (q *Queue[T]) accept(ctx context.Context, h *Handle) *Job[T] {
 	task := h.message.Task()
-	matches := task == q.task || task != "" && q.task == AnyTask
+	matches := task == q.task || (task != "" && q.task == AnyTask)
 	if !matches {
 		unhandled := &decision.UnhandledError{Task: task}
 		q.client.warnUnhandled(ctx, q.client.logger.With("queue", q.name), q.name, unhandled)

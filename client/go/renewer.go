@@ -171,7 +171,7 @@ func (r *renewer) step(at time.Time) []*Handle {
 			r.lose(h, h.deadlineError("renew"))
 			continue
 		}
-		anyDue = anyDue || !h.renewalInFlight && !h.renewAt.After(at)
+		anyDue = anyDue || (!h.renewalInFlight && !h.renewAt.After(at))
 	}
 	var due []*Handle
 	for h := range r.handles {

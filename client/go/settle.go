@@ -185,8 +185,8 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 			//   - The server rejected the credential, which may be renewed within credentialGrace.
 			//   - A proxy with no route to the server sent HTTP 404, which gRPC reports as
 			//     Unimplemented.
-			temporary := e.busy() || e.Code() == codes.Unauthenticated && rejected.retry() ||
-				e.Code() == codes.Unimplemented && e.Reason == ""
+			temporary := e.busy() || (e.Code() == codes.Unauthenticated && rejected.retry()) ||
+				(e.Code() == codes.Unimplemented && e.Reason == "")
 			switch {
 			case e.endsClaim():
 				h.finish(e)
@@ -222,7 +222,7 @@ func (h *Handle) interruptedBy(ctx context.Context, cause error) bool {
 // deadline a moment before ctx is done.
 func hasEnded(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
-	return ctx.Err() != nil || ok && !now().Before(deadline)
+	return ctx.Err() != nil || (ok && !now().Before(deadline))
 }
 
 // abortSettle cleans up after a settlement that is known not to have been committed, and returns

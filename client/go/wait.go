@@ -72,7 +72,7 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 			rejected = rejections{}
 		case c.checkActive(ctx) == nil:
 			e := fromRPC("wait", err)
-			temporary := e.transient() || e.busy() || credentialRejected(e) && rejected.retry()
+			temporary := e.transient() || e.busy() || (credentialRejected(e) && rejected.retry())
 			requested = e.RetryDelay
 			if !temporary {
 				return Finished{}, e

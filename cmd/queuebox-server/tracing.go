@@ -75,13 +75,13 @@ func tracingProtocol(getenv func(string) string) (string, error) {
 	}
 	name, endpoint := otlp("ENDPOINT")
 	exporter := strings.ToLower(getenv("OTEL_TRACES_EXPORTER"))
-	if strings.EqualFold(getenv("OTEL_SDK_DISABLED"), "true") || exporter == "none" || exporter == "" && endpoint == "" {
+	if strings.EqualFold(getenv("OTEL_SDK_DISABLED"), "true") || exporter == "none" || (exporter == "" && endpoint == "") {
 		return "", nil
 	}
 	if exporter != "" && exporter != "otlp" {
 		return "", fmt.Errorf("OTEL_TRACES_EXPORTER is %q; use otlp or none", exporter)
 	}
-	if u, err := url.Parse(endpoint); endpoint != "" && (err != nil || u.Host == "" && u.Scheme != "unix") {
+	if u, err := url.Parse(endpoint); endpoint != "" && (err != nil || (u.Host == "" && u.Scheme != "unix")) {
 		// Omit the value, which may contain a password.
 		return "", fmt.Errorf("%s is not a URL; use a value such as http://collector:4318", name)
 	}

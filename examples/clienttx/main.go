@@ -94,7 +94,7 @@ func main() {
 
 func run(ctx context.Context, out io.Writer, database, server string, args ...string) error {
 	order, work := len(args) == 2 && args[0] == "order", len(args) == 1 && args[0] == "work"
-	if database == "" || !order && !work {
+	if database == "" || (!order && !work) {
 		return errors.New(`set QUEUEBOX_STORAGE to a postgres:// URL, and run "clienttx order ITEM" or "clienttx work"`)
 	}
 	db, err := pgxpool.New(ctx, database)

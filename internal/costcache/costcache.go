@@ -72,7 +72,7 @@ type load[V any] struct {
 // no previous value, it returns the zero value if zeroOK is set, and otherwise keeps waiting.
 func (c *Cache[K, V]) Get(ctx context.Context, key K, zeroOK bool) (V, error) {
 	e := c.refresh(ctx, key, false)
-	if e.running == nil || e.rows >= largeRows && c.Now().Sub(e.Loaded) < 2*e.ttl {
+	if e.running == nil || (e.rows >= largeRows && c.Now().Sub(e.Loaded) < 2*e.ttl) {
 		return e.Value, nil
 	}
 	var timeout <-chan time.Time
@@ -151,7 +151,7 @@ func (c *Cache[K, V]) refresh(ctx context.Context, key K, force bool) Entry[V] {
 	defer c.mu.Unlock()
 	e := c.entries[key]
 	now := c.Now()
-	if e.running != nil || !force && now.Sub(e.Loaded) < e.ttl {
+	if e.running != nil || (!force && now.Sub(e.Loaded) < e.ttl) {
 		return e
 	}
 	if c.entries == nil {

@@ -33,7 +33,7 @@ var (
 
 // HasCredential reports whether text contains a QueueBox token, a JWT or a URL with a password.
 func HasCredential(text string) bool {
-	return hasToken(text) || strings.Contains(text, "://") && userinfo.MatchString(text)
+	return hasToken(text) || (strings.Contains(text, "://") && userinfo.MatchString(text))
 }
 
 func hasToken(text string) bool {

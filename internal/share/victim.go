@@ -21,7 +21,7 @@ func Victim[T any](holdings []Holding[T]) (victim *Holding[T]) {
 	}
 	var most int64
 	for i, h := range holdings {
-		if n := held[h.Owner]; !h.Pinned && (victim == nil || n > most || n == most && h.Rank > victim.Rank) {
+		if n := held[h.Owner]; !h.Pinned && (victim == nil || n > most || (n == most && h.Rank > victim.Rank)) {
 			victim, most = &holdings[i], n
 		}
 	}

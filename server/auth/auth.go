@@ -30,7 +30,7 @@ const (
 
 // Includes reports whether r permits everything that other does.
 func (r Role) Includes(other Role) bool {
-	return r == other || r == Admin || r == Operator && other == Observer
+	return r == other || r == Admin || (r == Operator && other == Observer)
 }
 
 // Grant gives a role on the queues whose names match a pattern. Its text form is "role:pattern",
@@ -113,7 +113,7 @@ type Limits struct {
 // Validate returns an error unless every field is zero, a finite positive number or [Unlimited].
 func (l Limits) Validate() error {
 	for _, n := range []float64{l.Rate, float64(l.Waiters), float64(l.Streams), float64(l.Queues), float64(l.Messages)} {
-		if math.IsNaN(n) || math.IsInf(n, 0) || n < 0 && n != Unlimited {
+		if math.IsNaN(n) || math.IsInf(n, 0) || (n < 0 && n != Unlimited) {
 			return fmt.Errorf("limits are rate %v, waiters %d, streams %d, queues %d and messages %d; "+
 				"each must be a positive number, 0 for the default or -1 for no limit",
 				l.Rate, l.Waiters, l.Streams, l.Queues, l.Messages)
@@ -175,7 +175,7 @@ func (p *Principal) Owner() string {
 // Ended reports whether p's credential has been revoked, or has expired at the given time. It is
 // false for a nil principal.
 func (p *Principal) Ended(now time.Time) bool {
-	return p != nil && (p.Revoked != nil && p.Revoked.Err() != nil || !p.Expires.IsZero() && !now.Before(p.Expires))
+	return p != nil && ((p.Revoked != nil && p.Revoked.Err() != nil) || (!p.Expires.IsZero() && !now.Before(p.Expires)))
 }
 
 // Allows reports whether one of p's grants gives it the role on the named queue.

@@ -45,7 +45,7 @@ func (c *Config) validate() error {
 // authentication, unless c.Insecure is set.
 func (c *Config) CheckListener(addr net.Addr) error {
 	tcp, ok := addr.(*net.TCPAddr)
-	if !ok || tcp.IP.IsLoopback() || c.Insecure || c.AuthFile != "" && (c.CertFile != "" || c.BehindTLSProxy) {
+	if !ok || tcp.IP.IsLoopback() || c.Insecure || (c.AuthFile != "" && (c.CertFile != "" || c.BehindTLSProxy)) {
 		return nil
 	}
 	return fmt.Errorf("%s is not a loopback address; set AuthFile and either CertFile or BehindTLSProxy, or set Insecure on a trusted network", addr)

@@ -46,9 +46,9 @@ func (e issuerEntry) validate() error {
 		return err
 	}
 	switch {
-	case len(e.Audiences) == 0 && e.Console.ClientID == "" || slices.Contains(e.Audiences, ""):
+	case (len(e.Audiences) == 0 && e.Console.ClientID == "") || slices.Contains(e.Audiences, ""):
 		return errors.New("want one or more audiences, such as 'audiences: [queuebox]'")
-	case err != nil || u.User != nil || e.URL == "" && !e.Kubernetes:
+	case err != nil || u.User != nil || (e.URL == "" && !e.Kubernetes):
 		return errors.New("want a URL without credentials, such as https://login.example.com")
 	case address == "" || e.KeyFile != "": // the address is not contacted
 		return nil

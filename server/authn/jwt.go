@@ -150,7 +150,7 @@ func (c claims) find(path string) (any, error) {
 
 // issued reports whether the claims name i as their issuer. Google sometimes omits the scheme.
 func (i *issuer) issued(c claims) bool {
-	return c.Issuer == i.URL || c.Issuer == "accounts.google.com" && i.URL == "https://"+c.Issuer
+	return c.Issuer == i.URL || (c.Issuer == "accounts.google.com" && i.URL == "https://"+c.Issuer)
 }
 
 // identify returns the subject in c, followed by the groups. If c lacks either, it is taken from

@@ -111,7 +111,7 @@ func (i *issuer) run(ctx context.Context, log *slog.Logger, trust func([]digest)
 func (i *issuer) signerOf(ctx context.Context, jws *jose.JSONWebSignature) (digest, error) {
 	header := jws.Signatures[0].Header
 	signed := func(k signingKey) bool {
-		if header.KeyID != "" && k.KeyID != "" && k.KeyID != header.KeyID || k.Algorithm != "" && k.Algorithm != header.Algorithm {
+		if (header.KeyID != "" && k.KeyID != "" && k.KeyID != header.KeyID) || (k.Algorithm != "" && k.Algorithm != header.Algorithm) {
 			return false
 		}
 		_, err := jws.Verify(k.Key)
@@ -245,7 +245,7 @@ func (i *issuer) readKeyFile() ([]signingKey, error) {
 		keys = parsePEMKeys(data)
 	}
 	// An empty key set withdraws all keys.
-	if usable := i.usable(keys); len(usable) > 0 || ok && len(keys) == 0 {
+	if usable := i.usable(keys); len(usable) > 0 || (ok && len(keys) == 0) {
 		return usable, nil
 	}
 	return nil, fmt.Errorf("key-file %s: want a JWKS, or complete PEM public keys or certificates; an RSA key needs %d bits", i.KeyFile, minRSABits)
@@ -291,7 +291,7 @@ func parsePEMKeys(data []byte) (keys []jose.JSONWebKey) {
 // usable returns the strong public keys. RFC 7517, section 5, says to ignore the others.
 func (i *issuer) usable(all []jose.JSONWebKey) (keys []signingKey) {
 	for _, key := range all {
-		if k, ok := key.Key.(*rsa.PublicKey); !key.IsPublic() || ok && k.N.BitLen() < minRSABits {
+		if k, ok := key.Key.(*rsa.PublicKey); !key.IsPublic() || (ok && k.N.BitLen() < minRSABits) {
 			continue
 		}
 		if thumbprint, err := key.Thumbprint(crypto.SHA256); err == nil {
@@ -342,7 +342,7 @@ func (t issuerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 
 func requireHTTPS(u *url.URL) error {
 	host := u.Hostname()
-	if u.Scheme == "https" && host != "" || u.Scheme == "http" && (host == "localhost" || net.ParseIP(host).IsLoopback()) {
+	if (u.Scheme == "https" && host != "") || (u.Scheme == "http" && (host == "localhost" || net.ParseIP(host).IsLoopback())) {
 		return nil
 	}
 	return fmt.Errorf("want an https:// URL, got %q", u.Redacted())

@@ -114,7 +114,7 @@ func (f *watchedFile) watch(ctx context.Context, log *slog.Logger, report func(d
 		// consecutive reads return the same contents. Repeat a failed load, because the cause may be
 		// another file that this one names.
 		repeated := reflect.DeepEqual(current, f.attempted)
-		if !reflect.DeepEqual(current, previous) || repeated && !failed {
+		if !reflect.DeepEqual(current, previous) || (repeated && !failed) {
 			continue
 		}
 		err := f.load(current)

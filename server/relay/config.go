@@ -254,7 +254,7 @@ func (t *transform) apply(in *expr.Input, countFailure func()) (_ []byte, conten
 	// A structured CloudEvent keeps its type only if the result is still an event.
 	structured := hasType(contentType, StructuredType)
 	noLongerEvent := structured && !IsCloudEvent(data)
-	if noLongerEvent || !structured && isJSON {
+	if noLongerEvent || (!structured && isJSON) {
 		contentType = ""
 		if isJSON {
 			contentType = "application/json"

@@ -45,7 +45,7 @@ func (s *Source) Disconnected(ctx context.Context, err error) {
 	now := s.relay.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.down.IsZero() || !c.up.IsZero() && now.Sub(c.up) > stableAfter {
+	if c.down.IsZero() || (!c.up.IsZero() && now.Sub(c.up) > stableAfter) {
 		c.down = now
 	}
 	// Only a failure can raise the fault. A peer that is back while the source waits to retry does not.

@@ -209,7 +209,7 @@ func (d *destination) isReserved(name string) bool {
 		"connection", "keep-alive", "te", "trailer", "upgrade":
 		return true
 	}
-	return isCredential(name) || d.cloudEvents && strings.HasPrefix(name, normalName(d.protocol.CloudEventsPrefix)) ||
+	return isCredential(name) || (d.cloudEvents && strings.HasPrefix(name, normalName(d.protocol.CloudEventsPrefix))) ||
 		strings.HasPrefix(name, "proxy-") || strings.HasPrefix(name, "webhook-") || strings.HasPrefix(name, "nats-")
 }
 

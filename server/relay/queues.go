@@ -187,7 +187,7 @@ func (plans queuePlans) validate(r *Relay) error {
 func (plans queuePlans) prepare(ctx context.Context, r *Relay, name string) (storage.Queue, error) {
 	p := plans[name]
 	q, err := r.admin.GetQueue(ctx, r.caller, name)
-	if reasonOf(err) == api.ReasonQueueNotFound || err == nil && p.undeclared() {
+	if reasonOf(err) == api.ReasonQueueNotFound || (err == nil && p.undeclared()) {
 		q, err = p.declare(ctx, r, name)
 	}
 	if err == nil && q.MaxAttempts != 0 && q.MaxAttempts < p.attempts && api.HasDefaultAttempts(&q.QueueSettings) {

@@ -82,7 +82,7 @@ func (s *Source) ReportRefused(ctx context.Context, reason string, err error) {
 	g.add(s.relay.now(), refusalLasts)
 	// A sender's retries can make up for a short series, but cannot make an event smaller.
 	sender, known := s.webhook.(Resender)
-	lost := reason == CodeTooLarge || known && !sender.MayResend()
+	lost := reason == CodeTooLarge || (known && !sender.MayResend())
 	g.problem = g.problem || g.sustained() || lost
 	s.raise(fault.Fault{Cause: api.CauseSourceRejecting, Notice: !g.problem, Lasts: refusalLasts, Description: fmt.Sprintf(
 		"Source %q has refused %s. Remove the cause, and have the events sent again unless the sender retries. Last error: %.300q.",

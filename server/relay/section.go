@@ -212,7 +212,7 @@ func (p *parser) decode(node *yaml.Node, path string, v reflect.Value) error {
 		return nil
 	default:
 		tag := node.ShortTag()
-		wrongTag := tag == "!!null" || tag == "!!binary" || v.CanInt() && tag == "!!float"
+		wrongTag := tag == "!!null" || tag == "!!binary" || (v.CanInt() && tag == "!!float")
 		if !wrongTag && node.Decode(v.Addr().Interface()) == nil {
 			return nil
 		}

@@ -473,7 +473,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	if topic != "" {
 		m.Attributes[topicAttribute] = topic
 	}
-	if recordKey := cmp.Or(orderingKey, e.Key); e.Key != "" && recordKey != m.OrderingKey || e.EmptyKey && recordKey == "" {
+	if recordKey := cmp.Or(orderingKey, e.Key); (e.Key != "" && recordKey != m.OrderingKey) || (e.EmptyKey && recordKey == "") {
 		setAttribute(m.Attributes, keyAttribute, recordKey)
 	}
 	m.Metadata[sourceMetadata] = s.name

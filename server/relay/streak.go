@@ -116,7 +116,7 @@ func (s *streaks) lasting(now time.Time) (found []*streak) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, c := range s.byRecipient.Values() {
-		if c.failures == 1 && !c.throttled || now.Sub(c.first) < fault.UsualGrace {
+		if (c.failures == 1 && !c.throttled) || now.Sub(c.first) < fault.UsualGrace {
 			continue
 		}
 		found = append(found, c)
@@ -197,5 +197,5 @@ func (d *destination) outlived(ctx context.Context, s *streak) bool {
 	s.lookedUp = now // no other goroutine uses this field of a stored streak
 	m, err := d.relay.admin.GetMessage(ctx, d.caller(), admin.GetRequest{Target: api.Target{Queue: d.queue, MessageID: wireid.Message(s.message)}})
 	ended := !m.FinishTime.IsZero() || reasonOf(err) == api.ReasonMessageNotFound
-	return m.State == storage.StateCompleted || ended && now.Sub(s.last) > fault.UsualGrace
+	return m.State == storage.StateCompleted || (ended && now.Sub(s.last) > fault.UsualGrace)
 }

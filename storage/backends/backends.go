@@ -151,7 +151,7 @@ func Check(storageURL string) error {
 	path, query, _ := strings.Cut(afterHost, "?")
 	misplaced := strings.Contains(path+parameterValue.ReplaceAllString(query, ""), "@")
 	switch {
-	case scheme(storageURL) != "sqlite" && (misplaced || err != nil && strings.Contains(afterHost, "@")):
+	case scheme(storageURL) != "sqlite" && (misplaced || (err != nil && strings.Contains(afterHost, "@"))):
 		return fmt.Errorf("%w: the URL is invalid and has an @ after the host; special characters in the user name, password, "+
 			"database name and parameters must be percent-encoded (%%2F is /, %%3F is ?, %%23 is #, %%40 is @)", ErrURL)
 	case err != nil && !errors.Is(err, ErrURL):

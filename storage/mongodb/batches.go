@@ -124,7 +124,7 @@ func (t *tx) updateBatches() error {
 	for _, k := range keys {
 		b := t.records[k]
 		home := t.queues[k.QueueID]
-		if !home.exists() || !hasRecord(b) && !t.batches[k].Creates() {
+		if !home.exists() || (!hasRecord(b) && !t.batches[k].Creates()) {
 			continue
 		}
 		b.Apply(t.batches[k], home.Now)
@@ -310,7 +310,7 @@ func (s *Store) DecideBatch(ctx context.Context, ref storage.BatchRef, decision 
 		}
 		b := t.records[k]
 		incoming, err := t.incomingMembers(k, storage.DefaultCountLimit)
-		if err != nil || !hasRecord(b) && incoming == 0 {
+		if err != nil || (!hasRecord(b) && incoming == 0) {
 			return err
 		}
 		b.Decide(decision, q.Now)

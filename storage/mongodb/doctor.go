@@ -227,7 +227,7 @@ func (s *Store) missingActions(ctx context.Context) ([]string, error) {
 	covers := func(pattern *string, name string) bool { return pattern != nil && (*pattern == "" || *pattern == name) }
 	missing := []string{"find", "insert", "update", "remove", "listIndexes"}
 	for _, p := range status.AuthInfo.Privileges {
-		if r := p.Resource; r.AnyResource || covers(r.DB, s.collection.Database().Name()) && covers(r.Collection, collectionName) {
+		if r := p.Resource; r.AnyResource || (covers(r.DB, s.collection.Database().Name()) && covers(r.Collection, collectionName)) {
 			missing = slices.DeleteFunc(missing, func(a string) bool { return slices.Contains(p.Actions, a) || slices.Contains(p.Actions, "anyAction") })
 		}
 	}

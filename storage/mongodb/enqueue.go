@@ -98,7 +98,7 @@ func (t *tx) keyOwners(messages []storage.NewMessage) (map[core.Key]core.KeyOwne
 	for i := range messages {
 		m := &messages[i]
 		needsHome := m.Batch.Key != "" && !m.BatchInherited
-		if !t.queues[m.QueueID].exists() || needsHome && !t.queues[m.Batch.QueueID].exists() {
+		if !t.queues[m.QueueID].exists() || (needsHome && !t.queues[m.Batch.QueueID].exists()) {
 			return nil, storage.ErrQueueNotFound
 		}
 		if m.IdempotencyKey != "" {

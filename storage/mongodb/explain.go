@@ -87,7 +87,7 @@ func (s *Store) countAhead(ctx context.Context, v view, m *message) (ahead int64
 		if e.Stage == stageReady && e.First == rank && e.Last == rank {
 			until = m.ReadyTime
 		}
-		if e.Stage < stageDelayed || e.Stage == stageReady && e.First > rank {
+		if e.Stage < stageDelayed || (e.Stage == stageReady && e.First > rank) {
 			continue
 		}
 		q := e.query(v.Queue, until).deliverable(v.now).where("state", doc("$lte", storage.StateProcessing), "$or", precedes)

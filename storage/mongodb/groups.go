@@ -149,7 +149,7 @@ func (u *groupUpdate) apply(g *core.Group) core.GroupState {
 	changeable := map[int64]bool{}
 	for _, move := range g.Plan(nil).Moves {
 		changeable[move.ID] = u.mayChange(at(move.ID))
-		u.more = u.more || !changeable[move.ID] && u.full()
+		u.more = u.more || (!changeable[move.ID] && u.full())
 	}
 	plan := g.Plan(changeable)
 	for _, move := range plan.Moves {

@@ -164,7 +164,7 @@ func (s *Store) listIncoming(ctx context.Context, allQueues bool, read func(skip
 		before := len(skipped)
 		for i := range rows {
 			r := &rows[i]
-			if slices.Contains(skipped, r.Queue) || r.Batch.Key != "" && slices.Contains(skipped, r.Batch.Queue) {
+			if slices.Contains(skipped, r.Queue) || (r.Batch.Key != "" && slices.Contains(skipped, r.Batch.Queue)) {
 				continue
 			}
 			err := s.resolveQueues(ctx, r, ids, allQueues)

@@ -20,7 +20,7 @@ func (s *Store) readMessage(ctx context.Context, ref storage.Ref, payload bool) 
 		return nil, view{}, storage.ErrMessageNotFound
 	}
 	v, err := s.view(ctx, ref.QueueID)
-	if errors.Is(err, storage.ErrQueueNotFound) || err == nil && !m.retained(v.queue, v.now) {
+	if errors.Is(err, storage.ErrQueueNotFound) || (err == nil && !m.retained(v.queue, v.now)) {
 		err = storage.ErrMessageNotFound
 	}
 	return m, v, err

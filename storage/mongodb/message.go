@@ -53,7 +53,7 @@ func (m *message) leased(now time.Time) bool {
 
 // free reports whether the message is unfinished and no worker holds it.
 func (m *message) free(now time.Time) bool {
-	return m.State == storage.StatePending || m.State == storage.StateProcessing && !m.leased(now)
+	return m.State == storage.StatePending || (m.State == storage.StateProcessing && !m.leased(now))
 }
 
 func (m *message) expired(now time.Time) bool {
@@ -100,7 +100,7 @@ func (m *message) retained(q *queue, now time.Time) bool {
 func (m *message) index() {
 	m.Role = m.role()
 	m.Precedence = m.precedence()
-	m.Timed = m.Stage == stageDelayed || m.Stage == stageLeased && m.Priority > 0
+	m.Timed = m.Stage == stageDelayed || (m.Stage == stageLeased && m.Priority > 0)
 	m.Rank = 0
 	m.Due = m.ReadyTime
 	switch {

@@ -113,7 +113,7 @@ func (t *tx) updateHeads() error {
 			// firstInSlots returns only the oldest waiting message of a key. If m has stopped waiting,
 			// write that change first, so that the query finds the message after m.
 			flush = flush || old.Stage == stageParked
-		} else if m.Slot == "" || old != nil && old.Slot == m.Slot && (old.State == m.State || m.State != storage.StatePending) {
+		} else if m.Slot == "" || (old != nil && old.Slot == m.Slot && (old.State == m.State || m.State != storage.StatePending)) {
 			continue
 		}
 		t.keys[core.Key{QueueID: m.Queue, Name: m.OrderingKey}] = true

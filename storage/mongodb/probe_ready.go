@@ -57,7 +57,7 @@ func (s *Store) QuietQueues(ctx context.Context, ids []int64) (quiet []storage.Q
 	}
 	found, _, err := search[queue](ctx, s, query{index: indexID, filter: byQueueIDs(ids), limit: len(ids)})
 	for _, q := range found {
-		if q.exists() && (q.Settings.Paused || q.Spans.count(stageReady) == 0 && !q.Spans.due(stageLeased, now)) {
+		if q.exists() && (q.Settings.Paused || (q.Spans.count(stageReady) == 0 && !q.Spans.due(stageLeased, now))) {
 			next := storage.QuietQueue{ID: q.Queue, Version: q.Version}
 			if q.Spans.count(stageDelayed) > 0 {
 				next.NextReady = q.Spans.of(stageDelayed)[0].From

@@ -52,7 +52,7 @@ func (t *tx) supersede(m *message) error {
 		}
 		if old.State == storage.StatePending {
 			pending = append(pending, old.replaced())
-			m.takesSlot = m.takesSlot || old.admitted() && m.InGroup && old.GroupKey == m.GroupKey
+			m.takesSlot = m.takesSlot || (old.admitted() && m.InGroup && old.GroupKey == m.GroupKey)
 		}
 		old.yieldTo(q, m)
 	}

@@ -88,7 +88,7 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 				return stop
 			}
 			size += bytes
-			if batch.Rows == limit || batch.Rows > 0 && size > core.TxBytes {
+			if batch.Rows == limit || (batch.Rows > 0 && size > core.TxBytes) {
 				batch.More = true
 				return stop
 			}

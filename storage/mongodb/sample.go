@@ -32,7 +32,7 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 func (s *Store) sample(ctx context.Context, q *queue, p storage.SampleParams, out *storage.QueueSample) (messages []storage.SampledMessage, err error) {
 	pages := 0
 	for _, e := range q.Spans {
-		if e.Stage < stageDeferred || e.Stage < stageLeased && p.Keys == 0 {
+		if e.Stage < stageDeferred || (e.Stage < stageLeased && p.Keys == 0) {
 			continue
 		}
 		more := e.Count > int64(p.Rows)
@@ -44,7 +44,7 @@ func (s *Store) sample(ctx context.Context, q *queue, p storage.SampleParams, ou
 			}
 			out.MoreReady = out.MoreReady || more
 		}
-		out.MoreLeased = out.MoreLeased || more && e.Stage == stageLeased
+		out.MoreLeased = out.MoreLeased || (more && e.Stage == stageLeased)
 		page := e.query(q.Queue, time.Time{})
 		page.limit = p.Rows
 		err := each(ctx, s, page, func(m *message) bool {

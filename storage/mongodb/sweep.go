@@ -139,7 +139,7 @@ func (s *Store) discard(ctx context.Context, queue int64, refs []storage.Ref, pr
 		}
 		return err
 	})
-	*progress = *progress || err == nil && len(ids) > 0
+	*progress = *progress || (err == nil && len(ids) > 0)
 	return err
 }
 

@@ -96,15 +96,15 @@ func (s *Store) sweepWoken(ctx context.Context, found []*woken, continues bool, 
 		}
 		for _, batch := range batches {
 			more, err := s.sweepKeys(ctx, id, res, func(t *tx, q *queue) error { return t.repair(q, batch) })
-			res.More = res.More || continues && err == nil
+			res.More = res.More || (continues && err == nil)
 			errs = append(errs, stepError("keys", id, err))
-			if more && storage.IsGroup(batch[0]) || err != nil {
+			if (more && storage.IsGroup(batch[0])) || err != nil {
 				break
 			}
 		}
 	}
 	err := s.examineBatches(ctx, core.SortKeys(records), res)
-	res.More = res.More || continues && len(records) > 0 && err == nil
+	res.More = res.More || (continues && len(records) > 0 && err == nil)
 	return errors.Join(append(errs, err)...)
 }
 

@@ -237,7 +237,7 @@ func (s *Store) runWithRetries(ctx context.Context, sc *scope, locked map[id[int
 // awaitShards waits for a response from every shard in the scope. Without this check, a transaction
 // could keep one queue locked while it waits for another shard that is down.
 func (s *Store) awaitShards(ctx context.Context, sc *scope) error {
-	if !s.sharded || !sc.allShards && slices.Min(sc.queues) == slices.Max(sc.queues) {
+	if !s.sharded || (!sc.allShards && slices.Min(sc.queues) == slices.Max(sc.queues)) {
 		return nil
 	}
 	needed := []int64{catalogID}
@@ -275,7 +275,7 @@ func (s *Store) retry(ctx context.Context, run func() error) (err error) {
 	for range (retry.Policy{Delay: 2 * time.Millisecond, MaxDelay: 8 * time.Millisecond, JitterPercent: 75}).Attempts(ctx) {
 		err = run()
 		waiting := errors.Is(err, errQueueLocked)
-		if !waiting && !errors.Is(err, errLeaseEnded) && !hasLabel(err, labelTransient) || time.Since(began) > s.retryTimeout {
+		if (!waiting && !errors.Is(err, errLeaseEnded) && !hasLabel(err, labelTransient)) || time.Since(began) > s.retryTimeout {
 			return err
 		}
 		if waiting && time.Since(began) > time.Second {

@@ -15,7 +15,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res stora
 		var call []id[[]byte]
 		if p.ClaimID != (storage.ClaimID{}) {
 			records, err := findIDs[claimCall](t.ctx, s, q.Queue, []id[[]byte]{claimCallID(q.Queue, p.ClaimID)}, false)
-			if err != nil || len(records) > 0 && records[0].Replayed {
+			if err != nil || (len(records) > 0 && records[0].Replayed) {
 				return err
 			}
 			call = core.Map(records, func(r *claimCall) id[[]byte] { return r.ID })

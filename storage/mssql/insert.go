@@ -107,7 +107,7 @@ func queryIDs(ctx context.Context, q sqlengine.Querier, args []any) (ids []int64
 		ids = append(ids, id)
 	}
 	for more := found.Err() == nil; more; {
-		more = found.Next() || found.Err() == nil && found.NextResultSet()
+		more = found.Next() || (found.Err() == nil && found.NextResultSet())
 	}
 	slices.Sort(ids)
 	return ids, found.Err()

@@ -112,8 +112,8 @@ func parseURL(raw string) (target, error) {
 		return target{}, fmt.Errorf("mssql: the driver rejected the URL; check the port and these parameters: %s", strings.Join(parameters[1:], ", "))
 	}
 	unchecked := config.TLSConfig == nil || config.TLSConfig.InsecureSkipVerify
-	if unchecked && (config.Parameters[msdsn.Certificate] != "" || config.Parameters[msdsn.HostNameInCertificate] != "") ||
-		config.TLSConfig == nil && config.Parameters[msdsn.ServerCertificate] != "" {
+	if (unchecked && (config.Parameters[msdsn.Certificate] != "" || config.Parameters[msdsn.HostNameInCertificate] != "")) ||
+		(config.TLSConfig == nil && config.Parameters[msdsn.ServerCertificate] != "") {
 		return target{}, errors.New("mssql: the URL sets a certificate option, but verification is off; add encrypt=true " +
 			"and remove trustservercertificate")
 	}

@@ -101,7 +101,7 @@ func checkWritable(ctx context.Context, q sqlengine.Querier) error {
 	if err != nil {
 		return err
 	}
-	if server, innodb := rows[0][0], rows[0][1]; server != "0" && server != "OFF" || innodb != "0" {
+	if server, innodb := rows[0][0], rows[0][1]; (server != "0" && server != "OFF") || innodb != "0" {
 		return core.ReadOnly(fmt.Errorf("read_only is %s and innodb_read_only is %s", server, innodb))
 	}
 	if absent, err := standbyAbsent(ctx, query, rows[0][2]); !absent {

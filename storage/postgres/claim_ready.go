@@ -50,7 +50,7 @@ func (s *Store) runReady(ctx context.Context, claims []*readyClaim) error {
 		steps = append(setLockTimeout(groupLockTimeout), steps...)
 	}
 	err := s.write(ctx, "claim", steps...)
-	if errors.Is(err, storage.ErrRefused) || shared && errors.Is(err, storage.ErrLocked) {
+	if errors.Is(err, storage.ErrRefused) || (shared && errors.Is(err, storage.ErrLocked)) {
 		for _, c := range claims {
 			c.rows = claimRows{}
 			c.served = false

@@ -111,7 +111,7 @@ func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
 // shared reports whether other clients may use a connection's database session. The parameter
 // direct is the result of isDirect for that connection.
 func (m poolerMode) shared(direct bool) bool {
-	return m == transactionPooler || m == detectPooler && !direct
+	return m == transactionPooler || (m == detectPooler && !direct)
 }
 
 // dialer opens the sockets of one connection and prevents cancel requests from reaching a pooler.
@@ -172,7 +172,7 @@ func (s *Store) getConn(ctx context.Context) (*pgxpool.Conn, error) {
 		})
 		conn, err := s.pool.Acquire(attempt)
 		timer.Stop()
-		again := err != nil && attempt.Err() != nil || errors.Is(err, errPoolerDetected)
+		again := (err != nil && attempt.Err() != nil) || errors.Is(err, errPoolerDetected)
 		cancel()
 		if !again || ctx.Err() != nil {
 			return conn, err

@@ -291,7 +291,7 @@ func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 			next = e
 		}
 	}
-	if next == nil || next.done == next.from && now.Sub(next.seen) < recheckInterval {
+	if next == nil || (next.done == next.from && now.Sub(next.seen) < recheckInterval) {
 		return indexRange{}, false
 	}
 	if next.done == next.from {

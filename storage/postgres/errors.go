@@ -87,7 +87,7 @@ func connectionLimit(err error) bool {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		// PgBouncer reports all of its errors as protocol violations, so only the message text shows
 		// whether a connection limit was reached.
-		return pg.Code == codeTooManyConnections || pg.Code == codeProtocolViolation && poolerLimit.MatchString(pg.Message)
+		return pg.Code == codeTooManyConnections || (pg.Code == codeProtocolViolation && poolerLimit.MatchString(pg.Message))
 	}
 	return errors.Is(err, errPoolerFull)
 }

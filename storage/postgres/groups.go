@@ -304,7 +304,7 @@ func (t *transaction) admit(groups []*group) (steps []step) {
 	}
 	return append(steps, t.sql.GroupMove.each(moves, nil, func(row *groupMoveRow) error {
 		t.ready = core.Union(t.ready, row.ReadyQueues...)
-		t.more = t.more || more && row.Moved > 0
+		t.more = t.more || (more && row.Moved > 0)
 		t.nextWake = core.Earlier(t.nextWake, row.NextWake)
 		return nil
 	}))

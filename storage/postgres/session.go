@@ -207,7 +207,7 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 		return err
 	}, func(err error) core.Failure {
 		_, connecting := errors.AsType[*connectError](err)
-		brokenRead := !write && (!rolledBack(err) || !connecting && code(err) == "")
+		brokenRead := !write && (!rolledBack(err) || (!connecting && code(err) == ""))
 		switch {
 		case retryable(err):
 			return core.Conflict
@@ -259,7 +259,7 @@ func (s *Store) send(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps 
 func (s *Store) sendBatch(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps []step) error {
 	b := &pgx.Batch{}
 	for _, st := range steps {
-		if st.sql == "" || st.retryOnly && !rerun {
+		if st.sql == "" || (st.retryOnly && !rerun) {
 			continue
 		}
 		q := b.Queue(st.sql, st.args...)

@@ -237,7 +237,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	switch {
 	case errors.Is(err, storage.ErrUnavailable):
 		return err
-	case readOnly || noStandby || err == nil && !s.standbyAnswers(ctx, waiting):
+	case readOnly || noStandby || (err == nil && !s.standbyAnswers(ctx, waiting)):
 		return s.unwritable(readOnly)
 	case err != nil:
 		return cmp.Or(s.expected.Verify(ctx, s.query), err)

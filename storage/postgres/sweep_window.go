@@ -65,7 +65,7 @@ func (w *sweepWindow) end(ctx context.Context, search sweepSearch, took time.Dur
 		w.searched = search.began
 	}
 	timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
-	if search.windowUS != nil || err != nil && !timedOut {
+	if search.windowUS != nil || (err != nil && !timedOut) {
 		return
 	}
 	if timedOut {

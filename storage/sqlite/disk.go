@@ -257,7 +257,7 @@ func (s *Store) shrink(ctx context.Context) error {
 			return err
 		}
 		s.resizeReserve(ctx, &u)
-		if !u.shrinkable || u.unused < mib || u.unused < u.used/3 && u.spare() > 0 || time.Since(start) > vacuumTime {
+		if !u.shrinkable || u.unused < mib || (u.unused < u.used/3 && u.spare() > 0) || time.Since(start) > vacuumTime {
 			return nil
 		}
 		err = s.writeAlone(ctx, "shrink", func(txCtx context.Context, c *session) (_ txAction, err error) {

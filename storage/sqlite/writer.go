@@ -268,7 +268,7 @@ type group struct {
 
 // next dequeues the next write for this transaction, or returns nil if the transaction should end.
 func (g *group) next() *call {
-	if g.closed || len(g.calls) >= g.w.groupCalls || len(g.calls) > 0 && time.Since(g.began) > g.w.groupTime {
+	if g.closed || len(g.calls) >= g.w.groupCalls || (len(g.calls) > 0 && time.Since(g.began) > g.w.groupTime) {
 		return nil
 	}
 	g.w.mu.Lock()
@@ -414,7 +414,7 @@ func (k *call) outcome(end error) error {
 	switch {
 	case end == nil, k.err != nil && !k.sawData():
 		return k.err
-	case k.err == nil && k.action == commit || !errors.Is(end, storage.ErrOutcomeUnknown):
+	case (k.err == nil && k.action == commit) || !errors.Is(end, storage.ErrOutcomeUnknown):
 		return end
 	default:
 		return fmt.Errorf("%w: an earlier write in the same transaction may not have committed", storage.ErrUnavailable)

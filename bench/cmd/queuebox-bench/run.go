@@ -159,7 +159,7 @@ func (c *runCmd) plan() ([]measure, error) {
 			continue
 		}
 		m.contenders = slices.DeleteFunc(m.contenders, func(x contender) bool {
-			return c.Quick && !x.quick || len(c.Contenders) > 0 && !slices.ContainsFunc(c.Contenders, func(p string) bool { return strings.HasPrefix(x.name, p) })
+			return (c.Quick && !x.quick) || (len(c.Contenders) > 0 && !slices.ContainsFunc(c.Contenders, func(p string) bool { return strings.HasPrefix(x.name, p) }))
 		})
 		if len(m.contenders) > 0 {
 			out = append(out, m)

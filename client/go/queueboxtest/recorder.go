@@ -86,7 +86,7 @@ func Decode[T any](q *queuebox.Queue[T], messages []Message) ([]T, error) {
 // selects reports whether the handler of a task receives m.
 func selects(task string, m Message) bool {
 	own := (&queuebox.Message{Attributes: m.Attributes}).Task()
-	return own == task || own != "" && task == queuebox.AnyTask
+	return own == task || (own != "" && task == queuebox.AnyTask)
 }
 
 func (l *messageLog) respond(req any) proto.Message {

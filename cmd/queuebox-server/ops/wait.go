@@ -85,7 +85,7 @@ func (c *messagesWaitCmd) wait(ctx context.Context, s *session, total time.Durat
 			continue
 		}
 		rpcErr, ok := errors.AsType[*rpcError](err)
-		if !ok || !transient(rpcErr.code) || !reached && rpcErr.reason == "" {
+		if !ok || !transient(rpcErr.code) || (!reached && rpcErr.reason == "") {
 			return nil, err
 		}
 		if reached, failures = true, failures+1; failures == 1 {

@@ -99,7 +99,7 @@ func (d *demo) show(name string) func(string) {
 	return func(line string) {
 		// Hide the Go client's warning, which repeats the line that the handler has just printed.
 		repeated := strings.Contains(line, "WARN handler failed")
-		if d.verbose || !strings.HasPrefix(line, "completed") && line != "ready" && !repeated {
+		if d.verbose || (!strings.HasPrefix(line, "completed") && line != "ready" && !repeated) {
 			d.logf("%-13s %s", name, line)
 		}
 	}

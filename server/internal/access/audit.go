@@ -238,7 +238,7 @@ func (a *auditLog) record(ctx context.Context, p *auth.Principal, action, queue 
 // payload, result or checkpoint without asking. It ignores other reads, and callers without a
 // principal.
 func (ac *Control) AuditRead(ctx context.Context, c Caller, queue string, returned bool, err error, params ...any) {
-	if (returned && !c.Rereads || c.action == actReadPayloads) && c.Principal != nil {
+	if ((returned && !c.Rereads) || c.action == actReadPayloads) && c.Principal != nil {
 		ac.Audit(ctx, c.As(actReadPayloads), queue, err, params...)
 	}
 }

@@ -236,7 +236,7 @@ func (r *run) work(ctx context.Context) error {
 			}
 		}
 		r.settled = r.state
-		if r.state.Done || r.full || !first && r.mustPause(ctx, slowest) {
+		if r.state.Done || r.full || (!first && r.mustPause(ctx, slowest)) {
 			return nil
 		}
 		began := r.now()

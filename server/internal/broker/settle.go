@@ -265,7 +265,7 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 		b.out.Items[i].Err = denied
 		return nil //nolint:nilerr // a denial fails only this item
 	}
-	if name := b.in[i].Queue; name != b.queue.Name || !api.InQueue(b.queue, s.Ref) && !b.queueIsCurrent {
+	if name := b.in[i].Queue; name != b.queue.Name || (!api.InQueue(b.queue, s.Ref) && !b.queueIsCurrent) {
 		if b.queue, err = b.catalog.For(b.caller).Owner(ctx, name, s.Ref); err != nil {
 			return err
 		}

@@ -48,7 +48,7 @@ func (cat *Catalog) ReserveQuota(ctx context.Context, c *access.Caller, held *Re
 
 // ReserveIn reserves room for n messages under q's max_messages (L3), unless held already covers q.
 func (cat *Catalog) ReserveIn(ctx context.Context, held *Reservation, q *storage.Queue, n int64) error {
-	if _, done := held.queues[q.ID]; done || q.MaxMessages == 0 && held.patterns == "" {
+	if _, done := held.queues[q.ID]; done || (q.MaxMessages == 0 && held.patterns == "") {
 		return nil
 	}
 	if q.MaxMessages == 0 || n == 0 {

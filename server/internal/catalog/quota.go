@@ -96,7 +96,7 @@ func (cat *Catalog) countCreated(ctx context.Context, c creator) (*queueUsage, e
 // hasQueueQuota reports whether the queues that p creates are counted.
 func (cat *Catalog) hasQueueQuota(p *auth.Principal) bool {
 	l, tenant := cat.access.Quotas(p)
-	return l.Queues > 0 || tenant && l.Queues == 0 && cat.cfg.MaxQueues > 0
+	return l.Queues > 0 || (tenant && l.Queues == 0 && cat.cfg.MaxQueues > 0)
 }
 
 // checkQueueQuota fails unless c may create n more queues, the first of which has the given name.

@@ -137,7 +137,7 @@ func (c *conn) frameReceived(h http2.FrameHeader) {
 	if h.Type == http2.FrameHeaders {
 		c.lastEndStream = h.Flags.Has(http2.FlagHeadersEndStream)
 	}
-	if h.Type == http2.FrameRSTStream || h.Type == http2.FrameHeaders && c.backlogged {
+	if h.Type == http2.FrameRSTStream || (h.Type == http2.FrameHeaders && c.backlogged) {
 		// Yield, so that existing RPC handlers can finish before gRPC reads more frames and starts
 		// new handlers.
 		runtime.Gosched()

@@ -274,7 +274,7 @@ func (c *console) signedIn(h func(*request) error) http.Handler {
 func (c *console) admit(r *request) error {
 	if c.Admit != nil {
 		u := r.http.URL
-		readsPayload := u.Path == "/message/data" || u.Path == "/message" && u.Query().Get("payload") != "" || u.Query().Has("copy")
+		readsPayload := u.Path == "/message/data" || (u.Path == "/message" && u.Query().Get("payload") != "") || u.Query().Has("copy")
 		if err := c.Admit(r.http, r.caller.Principal, readsPayload && (r.IsGet() || r.http.Method == http.MethodHead)); err != nil {
 			return err
 		}

@@ -69,7 +69,7 @@ func (c *console) overview(r *request) error {
 	}
 	// The origin appears only in the example command that the page shows when there are no queues.
 	origin := "http://" + r.http.Host
-	if r.http.TLS != nil || c.Authenticator != nil && c.Authenticator.BehindTLSProxy() {
+	if r.http.TLS != nil || (c.Authenticator != nil && c.Authenticator.BehindTLSProxy()) {
 		origin = "https://" + r.http.Host
 	}
 	return c.show(r, "overview", struct {
@@ -190,7 +190,7 @@ func (c *console) workers(r *request) error {
 			page.Workers = append(page.Workers, worker{w, q.ID != 0})
 		}
 		page.Warnings = append(page.Warnings, q.Warnings...)
-		page.Loading = page.Loading || q.ID != 0 && len(q.Findings) == 0
+		page.Loading = page.Loading || (q.ID != 0 && len(q.Findings) == 0)
 	}
 	slices.Sort(page.Warnings)
 	page.Warnings = slices.Compact(page.Warnings)

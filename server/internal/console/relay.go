@@ -120,13 +120,13 @@ func newStageRow(s *relay.StageStatus, faults []faultRow, queues []monitor.Queue
 		case own && row.Past == nil:
 			row.Past = f
 		}
-		shown[f.Cause] = shown[f.Cause] || f.Current && f.Queue == s.Queue
+		shown[f.Cause] = shown[f.Cause] || (f.Current && f.Queue == s.Queue)
 	}
 	if i := slices.IndexFunc(queues, func(q monitor.QueueSummary) bool { return q.Name == s.Queue }); i >= 0 {
 		consumes := s.Kind == relay.KindRouter || s.Kind == relay.KindDestination
 		for _, f := range queues[i].Findings {
-			entering := f.Cause == api.CauseQueueFull || f.Cause == api.CauseStorageFailing || f.Cause == api.CauseSourceRejecting && s.Kind == relay.KindSource
-			if f.Problem && !shown[f.Cause] && (entering || consumes && f.Cause != api.CauseSourceRejecting) {
+			entering := f.Cause == api.CauseQueueFull || f.Cause == api.CauseStorageFailing || (f.Cause == api.CauseSourceRejecting && s.Kind == relay.KindSource)
+			if f.Problem && !shown[f.Cause] && (entering || (consumes && f.Cause != api.CauseSourceRejecting)) {
 				title, _ := describe(s.Queue, &f)
 				row.Badges = append(row.Badges, badge{title, toneOf(&f)})
 				shown[f.Cause] = true

@@ -46,7 +46,7 @@ type awaited struct {
 
 // held reports whether the callback will not run even when every member has finished.
 func (b *awaited) held() bool {
-	return b.Cancelled || len(b.cycle) > 0 || b.strict && !b.Accepted && b.Outcome.Dead+b.Outcome.Cancelled > 0
+	return b.Cancelled || len(b.cycle) > 0 || (b.strict && !b.Accepted && b.Outcome.Dead+b.Outcome.Cancelled > 0)
 }
 
 // readBatch returns the batch for which a callback in the named queue waits. It returns nil if the
@@ -212,7 +212,7 @@ func (dg *Diagnoser) BatchQueues(ctx context.Context, c access.Caller, ref stora
 	defer cancel()
 	for _, id := range firstQueues(b.Queues) {
 		q, err := dg.db.GetQueueByID(call, id)
-		if errors.Is(err, storage.ErrQueueNotFound) || err == nil && !dg.access.Permits(&c, q.Name) {
+		if errors.Is(err, storage.ErrQueueNotFound) || (err == nil && !dg.access.Permits(&c, q.Name)) {
 			continue
 		}
 		if err != nil {

@@ -190,7 +190,7 @@ func leaseExpired(x *messageFacts) bool {
 // whose lease has expired must be admitted again.
 func needsSlot(x *messageFacts) bool {
 	due := !x.Message.ReadyTime.After(x.Now)
-	return x.Message.InGroup() && (x.Parked && due || leaseExpired(x) && !terminal(x))
+	return x.Message.InGroup() && ((x.Parked && due) || (leaseExpired(x) && !terminal(x)))
 }
 
 // replaced reports whether a newer version has superseded the message, which is then not retried.

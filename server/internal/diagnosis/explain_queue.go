@@ -146,7 +146,7 @@ func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, details bool
 // findLimits records whether the queue has reached its in-flight limit or its rate limit.
 func (dg *Diagnoser) findLimits(ctx context.Context, d *diagnosis) error {
 	q := &d.queue
-	if d.Ready == 0 || q.Paused || q.MaxInFlight == 0 && q.MaxClaimsPerSecond == 0 {
+	if d.Ready == 0 || q.Paused || (q.MaxInFlight == 0 && q.MaxClaimsPerSecond == 0) {
 		return nil
 	}
 	call, cancel := dg.db.Statement(ctx)
@@ -291,7 +291,7 @@ func (d *diagnosis) explain() {
 	d.explainGrowth()
 	d.explainSize()
 	// A short wait is worth a finding only if the queue would otherwise seem to have nothing to do.
-	if d.hasIncoming() && (d.Now.Sub(d.oldestIncoming) > normalIngestion || d.Ready == 0 && len(d.Leased) == 0) {
+	if d.hasIncoming() && (d.Now.Sub(d.oldestIncoming) > normalIngestion || (d.Ready == 0 && len(d.Leased) == 0)) {
 		d.explainIncoming()
 	}
 	if d.refused.Problem {
@@ -423,7 +423,7 @@ func (d *diagnosis) draining(wait time.Duration) bool {
 // that moment, a queue with a limit of 1 has no lease at all.
 func (d *diagnosis) nearInFlightLimit() bool {
 	limit := int(d.queue.MaxInFlight)
-	return limit == 1 || limit > 0 && len(d.Leased) >= limit-limit/10
+	return limit == 1 || (limit > 0 && len(d.Leased) >= limit-limit/10)
 }
 
 // nearRateLimit reports whether the recent claims came within a fifth of the queue's rate limit.

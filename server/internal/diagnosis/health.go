@@ -131,9 +131,9 @@ func failingLast(h history.Series, delayed, retrying bool) (history.Series, bool
 	sum := from(h, first).Total()
 	span := time.Duration(last-first) * h.Step
 	continues := sum.Failed >= fewAttempts && span >= sustained && length(from(h, last+1)) <= min(span, maxGap)
-	backedOff := retrying || delayed && sum.Failed > 1 && sum.Failed-sum.Dead > sum.Completed && leavesRetries(&sum)
-	lasted := length(from(h, first+1)) >= sustained || retrying && h.Total().Completed == 0
-	return from(h, first), continues || backedOff && lasted
+	backedOff := retrying || (delayed && sum.Failed > 1 && sum.Failed-sum.Dead > sum.Completed && leavesRetries(&sum))
+	lasted := length(from(h, first+1)) >= sustained || (retrying && h.Total().Completed == 0)
+	return from(h, first), continues || (backedOff && lasted)
 }
 
 // growth returns the sum of the last growthMinutes of h, if the backlog grew throughout.
@@ -184,7 +184,7 @@ func newLosses(h history.Series) func(*history.Point) bool {
 	for i := range h.Points {
 		p := &h.Points[i]
 		others := p.Claimed > p.Reclaimed
-		matches[p] = p.Lost > p.Reclaimed || p.Reclaimed > 0 && !inRun
+		matches[p] = p.Lost > p.Reclaimed || (p.Reclaimed > 0 && !inRun)
 		inRun = (inRun || p.Reclaimed > 0) && !others
 	}
 	return func(p *history.Point) bool { return matches[p] }
@@ -204,7 +204,7 @@ func (d *diagnosis) explainReleases() {
 
 // explainGrowth reports a growing backlog. Messages that are only scheduled for later are no backlog.
 func (d *diagnosis) explainGrowth() {
-	waiting := d.blocked || d.Ready > 0 && d.since(d.OldestReady.ReadyTime) > NormalWait
+	waiting := d.blocked || (d.Ready > 0 && d.since(d.OldestReady.ReadyTime) > NormalWait)
 	if sum, ok := growth(d.recent); ok && waiting && d.undelayed >= sum.Growth()/2 && !d.queue.Paused {
 		d.add(QueueFinding{Cause: api.CauseBacklogGrowing, Problem: true, Command: d.command("workers list")},
 			"The backlog has grown by %d messages in the last %d minutes, in which %d arrived and %d finished.",

@@ -62,7 +62,7 @@ func diagnosed(q *counts.Queue, v *verdict, faults []fault.Report, now time.Time
 	if q.Paused {
 		out.causes = append(out.causes, api.CausePaused)
 	}
-	if v.failed || v.pending() && now.Sub(v.suspected) >= unexaminedGrace {
+	if v.failed || (v.pending() && now.Sub(v.suspected) >= unexaminedGrace) {
 		out.causes = append(out.causes, api.CauseDiagnosisIncomplete)
 	}
 	if failing {

@@ -157,7 +157,7 @@ func (dg *Diagnoser) review(queues []counts.Queue, s *shared) map[int64]verdict 
 		}
 		v.dead = q.Stats.Dead
 		// Counts cannot clear a problem that was found after they were taken.
-		if v.suspicion != unsuspected || len(v.causes) > 0 && v.asOf.After(q.Stats.AsOf) {
+		if v.suspicion != unsuspected || (len(v.causes) > 0 && v.asOf.After(q.Stats.AsOf)) {
 			kept[q.ID] = v
 		}
 	}

@@ -114,7 +114,7 @@ func (dg *Diagnoser) ListWorkers(ctx context.Context, c access.Caller, queue, pa
 	names := slices.Sorted(maps.Keys(ids))
 	began := dg.now()
 	for i, name := range names {
-		if i == workerPageQueues || len(out.Workers) >= maxListedWorkers || i > 0 && dg.now().Sub(began) > workerPageTime {
+		if i == workerPageQueues || len(out.Workers) >= maxListedWorkers || (i > 0 && dg.now().Sub(began) > workerPageTime) {
 			out.NextToken = api.QueuePageToken(names[i-1])
 			break
 		}

@@ -105,7 +105,7 @@ func (s *Server) serveRPC(w http.ResponseWriter, r *http.Request) {
 			}
 			sent := r.Header.Get("Content-Type")
 			mediaType, params, _ := mime.ParseMediaType(sent)
-			if charset := params["charset"]; mediaType != jsonType && mediaType != protoType || charset != "" && !strings.EqualFold(charset, "utf-8") {
+			if charset := params["charset"]; (mediaType != jsonType && mediaType != protoType) || (charset != "" && !strings.EqualFold(charset, "utf-8")) {
 				return refusal(http.StatusUnsupportedMediaType, api.ReasonInvalidArgument,
 					"Content-Type %.100q is not supported; send %s in UTF-8, or %s", sent, jsonType, protoType)
 			}

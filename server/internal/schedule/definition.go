@@ -107,7 +107,7 @@ func (z *zoneCache) load(name string) *time.Location {
 	}
 	zone, err := time.LoadLocation(name)
 	// A zone file has any number of unclean paths, which would fill the cache.
-	if err != nil || name == "Local" || name == "localtime" || name != "" && name != path.Clean(name) {
+	if err != nil || name == "Local" || name == "localtime" || (name != "" && name != path.Clean(name)) {
 		return nil
 	}
 	z.loaded.Store(name, zone)

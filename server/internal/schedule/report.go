@@ -124,7 +124,7 @@ func (s *Scheduler) absenceProvesMiss(ctx context.Context, d *Definition, q *sto
 	}
 	now, err := s.db.Clock.Read(ctx)
 	age := now.Sub(tick)
-	forgotten := age >= q.CompletedRetention || q.DeadRetention != 0 && age >= q.DeadRetention
+	forgotten := age >= q.CompletedRetention || (q.DeadRetention != 0 && age >= q.DeadRetention)
 	if err != nil || forgotten || d.Overlap == "skip" {
 		return false
 	}

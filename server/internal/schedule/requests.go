@@ -373,7 +373,7 @@ func (s *Scheduler) ListSchedules(ctx context.Context, c access.Caller, queue st
 	room := api.MaxResponseBytes(s.cfg.MaxPayloadBytes) / 2
 	token, err := base64.RawURLEncoding.DecodeString(p.Token)
 	after := string(token)
-	if err != nil || after != "" && (!strings.Contains(after, "/") || api.ValidateQueue(after) != nil) {
+	if err != nil || (after != "" && (!strings.Contains(after, "/") || api.ValidateQueue(after) != nil)) {
 		v.Malformed("page_token")
 	}
 	if err := v.Err(); err != nil {
@@ -386,7 +386,7 @@ func (s *Scheduler) ListSchedules(ctx context.Context, c access.Caller, queue st
 	// add returns false once it has found a schedule for the next page.
 	add := func(d *Definition) bool {
 		switch {
-		case d.id <= after || queue != "" && d.Queue != queue || !s.access.Permits(&c, d.Queue):
+		case d.id <= after || (queue != "" && d.Queue != queue) || !s.access.Permits(&c, d.Queue):
 		case len(page) == size || room < 0:
 			nextToken = base64.RawURLEncoding.EncodeToString([]byte(after))
 			return false

@@ -44,7 +44,7 @@ type endpoint struct {
 func (e *endpoint) init(s *relay.Section) error {
 	for server := range strings.SplitSeq(e.URL, ",") {
 		switch u, err := url.Parse(strings.TrimSpace(server)); {
-		case err != nil || u.Scheme != "nats" && u.Scheme != "tls" || u.Hostname() == "" || len(u.Path) > 1 || u.RawQuery != "" || u.Fragment != "":
+		case err != nil || (u.Scheme != "nats" && u.Scheme != "tls") || u.Hostname() == "" || len(u.Path) > 1 || u.RawQuery != "" || u.Fragment != "":
 			return s.Errorf("url", "want nats://HOST:PORT or tls://HOST:PORT; separate several servers with commas")
 		case u.User != nil:
 			return s.Errorf("url", "must not contain credentials; use the options username and password, token, or credentials")

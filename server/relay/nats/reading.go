@@ -69,7 +69,7 @@ func (r reading) readsEverySequence() bool {
 	consumer := &r.consumer.Config
 	filters := slices.DeleteFunc(append([]string{consumer.FilterSubject}, consumer.FilterSubjects...), func(f string) bool { return f == "" })
 	unfiltered := len(filters) == 0 || slices.Contains(filters, ">") ||
-		len(stream.Sources) == 0 && slices.Equal(slices.Sorted(slices.Values(filters)), slices.Sorted(slices.Values(stream.Subjects)))
+		(len(stream.Sources) == 0 && slices.Equal(slices.Sorted(slices.Values(filters)), slices.Sorted(slices.Values(stream.Subjects))))
 	return unfiltered && !r.replaces() && stream.Mirror == nil && consumer.ReplayPolicy == jetstream.ReplayInstantPolicy
 }
 
@@ -124,14 +124,14 @@ func (r reading) mayHaveDiscarded(within time.Duration) bool {
 	if r.removalsAreDiscards() {
 		return true
 	}
-	return r.overflows() || r.stream.Config.MaxAge > 0 && within >= r.stream.Config.MaxAge
+	return r.overflows() || (r.stream.Config.MaxAge > 0 && within >= r.stream.Config.MaxAge)
 }
 
 // overflows reports whether the stream is so full that a new message may remove the oldest.
 func (r reading) overflows() bool {
 	config := &r.stream.Config
 	state := &r.stream.State
-	full := config.MaxMsgs > 0 && state.Msgs >= uint64(config.MaxMsgs) || config.MaxBytes > 0 && state.Bytes > uint64(config.MaxBytes)/2
+	full := (config.MaxMsgs > 0 && state.Msgs >= uint64(config.MaxMsgs)) || (config.MaxBytes > 0 && state.Bytes > uint64(config.MaxBytes)/2)
 	return full && config.Discard == jetstream.DiscardOld
 }
 
@@ -139,7 +139,7 @@ func (r reading) overflows() bool {
 // A purge moves the position to the start of the stream, so the earlier progress must confirm it.
 func (r reading) overtaken(earlier, now progress) bool {
 	removed := r.removedUpTo()
-	behind := r.unattended() || !r.caughtUp() && r.consumer.Delivered.Stream <= removed
+	behind := r.unattended() || (!r.caughtUp() && r.consumer.Delivered.Stream <= removed)
 	if r.readsEverySequence() {
 		removed = min(removed, r.consumer.Delivered.Stream) // skipped counts the others
 	}

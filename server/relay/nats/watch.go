@@ -168,7 +168,7 @@ func (w *watcher) firstJump(messages []*jetstream.MsgMetadata) (sequence uint64)
 func (w *watcher) checkBatch(ctx context.Context, b storedBatch) {
 	jump := w.firstJump(b.messages)
 	behind := b.full || b.newest.NumPending > 0
-	if !w.checksBatches.Load() || jump == 0 && !behind {
+	if !w.checksBatches.Load() || (jump == 0 && !behind) {
 		return
 	}
 	stream, err := w.streamInfo(ctx)
@@ -188,7 +188,7 @@ func (w *watcher) checkBatch(ctx context.Context, b storedBatch) {
 	}
 	// Traffic on other subjects alone is no sign of a loss.
 	hasTraffic := r.consumer.NumPending > 0 || r.consumer.Delivered.Consumer > b.newest.Sequence.Consumer
-	if jumpedToStart && r.overflows() || passed && hasTraffic {
+	if (jumpedToStart && r.overflows()) || (passed && hasTraffic) {
 		w.suspect(ctx)
 	}
 }

@@ -21,7 +21,7 @@ import (
 func parseURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	switch {
-	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || strings.ContainsAny(text, " #"):
+	case err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || strings.ContainsAny(text, " #"):
 		return nil, errors.New("want a URL such as https://example.com/hooks, without spaces or a fragment")
 	case u.User != nil:
 		return nil, errors.New("the URL must not contain a user name or password; use the auth option")

@@ -140,7 +140,7 @@ func slackHandshake(w http.ResponseWriter, body []byte, verified bool) bool {
 // URL and either the form's fields or, in the URL, a hash of the body.
 func twilioScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 	public, err := url.Parse(v.URL)
-	if v.URL != "" && (err != nil || public.Host == "" || public.User != nil || public.Scheme != "https" && public.Scheme != "http") {
+	if v.URL != "" && (err != nil || public.Host == "" || public.User != nil || (public.Scheme != "https" && public.Scheme != "http")) {
 		return scheme{}, s.Errorf("verify.url", "use the URL that Twilio calls, without credentials, such as https://example.com/hooks/sms")
 	}
 	const header = "X-Twilio-Signature"

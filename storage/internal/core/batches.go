@@ -226,7 +226,7 @@ func (b *Batch) HoldsStrict() bool { return !b.Accepted && b.Outcome.Dead+b.Outc
 // Held reports whether a waiting callback will not be released even when every member has finished. b
 // may be nil.
 func (b *Batch) Held() bool {
-	return b != nil && (b.Cancelled && b.Callbacks > 0 || b.HoldsStrict() && b.Strict > 0)
+	return b != nil && ((b.Cancelled && b.Callbacks > 0) || (b.HoldsStrict() && b.Strict > 0))
 }
 
 // AwaitedBatches returns the distinct batches for which the callbacks wait.
@@ -268,7 +268,7 @@ func (b *Batch) Examine(callbacks []*storage.Flow, incoming bool, now time.Time)
 		return false
 	}
 	for _, f := range callbacks {
-		if !b.Due() || f.RequireSuccess && b.HoldsStrict() {
+		if !b.Due() || (f.RequireSuccess && b.HoldsStrict()) {
 			continue
 		}
 		f.Outcome = new(b.Outcome)

@@ -94,7 +94,7 @@ func (s *ResponseSize) Add(p *storage.ClaimParams, wireBytes, payloadBytes int64
 	s.wire += wireBytes
 	s.payload += payloadBytes
 	within := func(n, limit int64) bool { return limit <= 0 || n <= limit }
-	return s.messages == 1 || within(s.wire, p.MaxWireBytes) && (len(p.Calls) != 1 || within(s.payload, p.Calls[0].MaxPayloadBytes))
+	return s.messages == 1 || (within(s.wire, p.MaxWireBytes) && (len(p.Calls) != 1 || within(s.payload, p.Calls[0].MaxPayloadBytes)))
 }
 
 // FirstLease returns the lease duration to grant to a new claim. If maxAttempt, the queue's maximum

@@ -200,7 +200,7 @@ func (w *ClaimWriter) completeEach(ctx context.Context, c *settleCall, indexes [
 		}
 		errs[i] = err
 		timedOut := c.timeout > 0 && errors.Is(err, storage.ErrLocked)
-		locked[i] = timedOut || err == nil && len(left) > 0
+		locked[i] = timedOut || (err == nil && len(left) > 0)
 		return ignoreUnavailable(err)
 	})
 	if err == nil {

@@ -194,7 +194,7 @@ func (s *keySweep) repairWoken(ctx context.Context, woken WokenKeys, round *Wake
 		if err != nil || res.More {
 			return err
 		}
-		s.out.More = s.out.More || continues && res.Locked > 0
+		s.out.More = s.out.More || (continues && res.Locked > 0)
 	}
 	return nil
 }

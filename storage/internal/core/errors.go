@@ -36,7 +36,7 @@ func RunTx(ctx context.Context, run func(rerun bool) error, classify func(error)
 		if err = run(n > 0); err == nil {
 			break
 		}
-		if f := classify(err); f == Final || f == Interrupted && n > 0 {
+		if f := classify(err); f == Final || (f == Interrupted && n > 0) {
 			break
 		}
 	}
@@ -71,7 +71,7 @@ func ignoreUnavailable(err error) error {
 // mayHaveCommitted reports whether a write may have committed despite err. An unclassified error,
 // such as a recovered panic, does not prove a rollback.
 func mayHaveCommitted(err error) bool {
-	return err != nil && !IsClassified(err) || errors.Is(err, storage.ErrOutcomeUnknown)
+	return (err != nil && !IsClassified(err)) || errors.Is(err, storage.ErrOutcomeUnknown)
 }
 
 // worstError returns the first error after which a write may have committed (D8). If there is no

@@ -184,7 +184,7 @@ func (all sample) estimate(counted *tableCount) tableCount {
 		have := out.number(status)
 		// A number that seemed complete changes only on clear evidence, such as that of many expired
 		// leases behind the front.
-		if counted.partial.Has(status) && n > *have || n-margin > *have {
+		if (counted.partial.Has(status) && n > *have) || n-margin > *have {
 			*have = n
 			raised |= storage.SetOf(status)
 		}

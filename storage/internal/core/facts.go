@@ -45,7 +45,7 @@ func (f *Facts) SameMessage(ref storage.Ref, created time.Time) bool {
 // Held reports whether the claim may still be valid. It ignores the lease: a transaction that has
 // locked the row may be about to commit a renewal, so expiry is certain only under the row lock.
 func (f *Facts) Held() bool {
-	return f.Locked || f.State == storage.StateProcessing && f.TokenMatches
+	return f.Locked || (f.State == storage.StateProcessing && f.TokenMatches)
 }
 
 // Settled returns the result for a settlement that failed the token and lease check. If the claim

@@ -169,7 +169,7 @@ func (in *ingester) list(ctx context.Context, turn Turn[string]) ([]storage.Inco
 		changed = true
 		rows, err = read()
 	}
-	in.out.Left = in.out.Left || changed && slices.ContainsFunc(rows, lacksQueue)
+	in.out.Left = in.out.Left || (changed && slices.ContainsFunc(rows, lacksQueue))
 	return rows, err
 }
 
@@ -266,7 +266,7 @@ func homeQueue() neededQueue {
 }
 
 func lacksQueue(r storage.Incoming) bool {
-	return r.QueueID == 0 || r.Batch.Key != "" && r.Batch.QueueID == 0 && !r.BatchInherited
+	return r.QueueID == 0 || (r.Batch.Key != "" && r.Batch.QueueID == 0 && !r.BatchInherited)
 }
 
 // createQueues creates the missing queues of rows, or refuses their rows. It reports whether a

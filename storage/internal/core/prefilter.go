@@ -99,7 +99,7 @@ func (f *Prefilter) AttributeTexts() []string {
 
 // possibleStatuses returns the statuses that no condition of p rules out.
 func possibleStatuses(p *storage.ListMessagesParams) StatusSet {
-	onlyDead := p.ErrorGroup != "" || len(p.DeadReasons) > 0 && !slices.Contains(p.DeadReasons, storage.DeadReasonNone)
+	onlyDead := p.ErrorGroup != "" || (len(p.DeadReasons) > 0 && !slices.Contains(p.DeadReasons, storage.DeadReasonNone))
 	onlyFinished := !p.MinFinishTime.IsZero() || !p.MaxFinishTime.IsZero()
 	var set StatusSet
 	for _, status := range storage.Statuses() {

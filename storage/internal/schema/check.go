@@ -18,7 +18,7 @@ import (
 // statement if it finds nothing wrong.
 func (s *Schema) Check(ctx context.Context, q core.Query) error {
 	have, err := list(ctx, q, s.listQuery())
-	if errors.Is(err, storage.ErrUnavailable) || err == nil && s.complete(have) {
+	if errors.Is(err, storage.ErrUnavailable) || (err == nil && s.complete(have)) {
 		return err
 	}
 	return cmp.Or(s.Verify(ctx, q), err)

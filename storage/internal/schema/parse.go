@@ -143,7 +143,7 @@ func (s *Schema) parseElement(verb, table, line string) {
 // record adds or replaces o. If verb is DROP, it removes o and the objects that belong to it.
 func (s *Schema) record(verb string, o Object) {
 	s.Objects = slices.DeleteFunc(s.Objects, func(old Object) bool {
-		return old.Name == o.Name && old.Kind == o.Kind || o.Kind == "table" && old.Table == o.Name
+		return (old.Name == o.Name && old.Kind == o.Kind) || (o.Kind == "table" && old.Table == o.Name)
 	})
 	if verb != "DROP" {
 		s.Objects = append(s.Objects, o)

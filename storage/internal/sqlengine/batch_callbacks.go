@@ -155,7 +155,7 @@ func (s keyDriver) sweepBatches(ctx context.Context, first time.Time, limit int,
 			continue
 		}
 		out.Ready = core.Union(out.Ready, examined.ready...)
-		out.More = out.More || examined.more || examined.progress && len(keys) == limit
+		out.More = out.More || examined.more || (examined.progress && len(keys) == limit)
 	}
 	var next sql.NullTime
 	err = s.read(ctx, "sweep batches", func(c *session) error {

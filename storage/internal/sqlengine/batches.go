@@ -283,7 +283,7 @@ func (c *session) readBatch(ctx context.Context, ref storage.BatchRef) (out stor
 	}
 	first := before.public(key)
 	out = after.public(key)
-	exact = incoming == 0 || first.Unfinished == out.Unfinished && first.Outcome == out.Outcome && first.Released == out.Released
+	exact = incoming == 0 || (first.Unfinished == out.Unfinished && first.Outcome == out.Outcome && first.Released == out.Released)
 	out.Unfinished += incoming
 	return out, exact, nil
 }
@@ -345,7 +345,7 @@ func (c *session) lockKnownBatch(ctx context.Context, key core.Key) (b *core.Bat
 	if err := c.pipeline(ctx, home.readStep(c, []int64{key.QueueID})); err != nil {
 		return nil, 0, now, err
 	}
-	if records[key] == nil || !home.has(key.QueueID) || !existed && incoming == 0 {
+	if records[key] == nil || !home.has(key.QueueID) || (!existed && incoming == 0) {
 		return nil, 0, now, storage.ErrBatchNotFound
 	}
 	return records[key], incoming, now, nil

@@ -100,7 +100,7 @@ func (s *Store) changeInBulk(ctx context.Context, b *bulk) (out storage.BulkResu
 			if err != nil {
 				return rollback, err
 			}
-			keyLocked := len(keys.skipped) > 0 || b.lockRows != qBulkLockLive && len(free) < len(b.seen)
+			keyLocked := len(keys.skipped) > 0 || (b.lockRows != qBulkLockLive && len(free) < len(b.seen))
 			if keyLocked && n < keyRetry().MaxRetries {
 				return rollback, errKeyLocked
 			}

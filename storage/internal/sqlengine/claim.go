@@ -62,7 +62,7 @@ func (s *Store) claimOnce(ctx context.Context, k *claimer) error {
 	if err := s.read(ctx, "claim", func(c *session) error { return k.probe(ctx, c) }); err != nil {
 		return err
 	}
-	if !k.hasReplay && (k.paused || !k.due && k.from == nil) {
+	if !k.hasReplay && (k.paused || (!k.due && k.from == nil)) {
 		k.res.End = !k.paused
 		k.served = true
 		return nil

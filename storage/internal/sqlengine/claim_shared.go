@@ -175,7 +175,7 @@ func (k *claimer) peekSteps(p *peek) (steps []step) {
 				p.bytes += m.wireBytes
 				p.stuck = m.previousWorker.Valid || !k.size.Add(&k.p, m.wireBytes, m.payloadBytes)
 			}
-			p.stuck = p.stuck || read == limit && len(p.found) < p.want
+			p.stuck = p.stuck || (read == limit && len(p.found) < p.want)
 			return err
 		}))
 		first = part.last + 1

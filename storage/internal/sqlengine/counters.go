@@ -46,7 +46,7 @@ func (s *Store) acquireWriter(ctx context.Context) (*sql.Conn, error) {
 	if s.options.Logins != nil {
 		logins = s.options.Logins.Load()
 	}
-	if err != nil || logins == s.counters.logins.Load() && !s.counters.due.Load() {
+	if err != nil || (logins == s.counters.logins.Load() && !s.counters.due.Load()) {
 		return conn, err
 	}
 	if err := s.repairCounters(ctx, conn); err != nil {

@@ -128,7 +128,7 @@ func (b *batch) isSingleInsert() bool {
 		m := &b.messages[i]
 		rows[i].Payload = m.Payload
 		rows[i].Encoded = b.encoded[i]
-		if m.Keyed() || rows[i].Flow.Valid || m.IdempotencyKey != "" && (len(rows) > 1 || rows[i].size() > maxInsertBytes) {
+		if m.Keyed() || rows[i].Flow.Valid || (m.IdempotencyKey != "" && (len(rows) > 1 || rows[i].size() > maxInsertBytes)) {
 			return false
 		}
 	}
@@ -251,7 +251,7 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 		grouped := m.InGroup()
 		if b.rows != nil {
 			row.CreateTime = b.rows[i].created
-			grouped = grouped || m.OrderingKey == "" && b.defaultGroup[m.QueueID] // G4
+			grouped = grouped || (m.OrderingKey == "" && b.defaultGroup[m.QueueID]) // G4
 		}
 		row.Group = sql.NullString{String: m.GroupKey, Valid: grouped}
 		at := ceil(m.AvailableTime)

@@ -47,7 +47,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 	out.Items = make([]storage.Enqueued, len(messages))
 	for i := range messages {
 		m := &messages[i]
-		busy := ordering[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}] || m.InGroup() && ordering[groupKey(m)]
+		busy := ordering[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}] || (m.InGroup() && ordering[groupKey(m)])
 		if busy || locked[core.Key{QueueID: m.QueueID, Name: m.IdempotencyKey}] {
 			out.Items[i].Status = storage.EnqueueLocked
 			found = true

@@ -12,7 +12,7 @@ const qCompleteFollowUps statement = "complete_follow_ups"
 
 // TryComplete implements core.ClaimDriver.
 func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mode core.LockMode) (out storage.SettleResult, err error) {
-	if mode.KeyTimeout > 0 || !core.Keyed(it.Ref) && len(core.OrderingKeys(it.FollowUps)) == 0 {
+	if mode.KeyTimeout > 0 || (!core.Keyed(it.Ref) && len(core.OrderingKeys(it.FollowUps)) == 0) {
 		return s.completeOnce(ctx, it, mode.KeyTimeout > 0)
 	}
 	err = core.RetryLocked(ctx, core.LockTimeout, func(time.Duration) (err error) {

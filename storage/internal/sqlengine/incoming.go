@@ -187,7 +187,7 @@ func (s *Store) ResolveRefused(ctx context.Context, p storage.RefusedParams) (st
 
 func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incoming, reason string) (int, error) {
 	return s.changeIncoming(ctx, "ingest: refuse", func(c *session) (int64, error) {
-		if first := rows[0]; first.QueueID == 0 || first.Batch.Key != "" && first.Batch.QueueID == 0 {
+		if first := rows[0]; first.QueueID == 0 || (first.Batch.Key != "" && first.Batch.QueueID == 0) {
 			missing := first.Queue
 			if first.QueueID != 0 {
 				missing = first.Batch.Queue

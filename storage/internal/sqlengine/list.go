@@ -129,7 +129,7 @@ func (d candidateFinder) findInTable(
 		return err
 	}
 	ids, known, err := d.knownIDs(ctx, c, source, queueID, w)
-	if err != nil || known && len(ids) == 0 {
+	if err != nil || (known && len(ids) == 0) {
 		return nil, err
 	}
 	if known {

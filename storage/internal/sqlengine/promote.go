@@ -170,7 +170,7 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (incomplet
 			if !headLocked && k.pending {
 				incomplete = true
 			}
-			if !headLocked || !head.free || head.waitsFor == waitsForKey || ok && next.waitsFor != waitsForKey {
+			if !headLocked || !head.free || head.waitsFor == waitsForKey || (ok && next.waitsFor != waitsForKey) {
 				continue
 			}
 			// Make the current head unclaimable even if the older message that should replace it

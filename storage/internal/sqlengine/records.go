@@ -39,7 +39,7 @@ func (s *Store) PutRecord(ctx context.Context, p storage.PutRecordParams) error 
 	}
 	return s.write(ctx, "put record", func(c *session) (txAction, error) {
 		n, err := c.exec(ctx, q, params...)
-		if p.IfVersion != storage.AnyVersion && (err == nil && n == 0 || err != nil && s.runner.Duplicate(err)) {
+		if p.IfVersion != storage.AnyVersion && ((err == nil && n == 0) || (err != nil && s.runner.Duplicate(err))) {
 			err = storage.ErrVersionMismatch
 		}
 		return commit, err

@@ -36,7 +36,7 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 			_, known := names[m.Ref.Position]
 			flow := storage.DecodeFlow(m.ties.flow.String)
 			cancelled := awaited.public(core.Key{QueueID: p.QueueID, Name: flow.AfterBatch}).Cancelled
-			return cancelled || flow.ReplacedBy != storage.Ref{} || m.OrderingKey != "" && !known
+			return cancelled || flow.ReplacedBy != storage.Ref{} || (m.OrderingKey != "" && !known)
 		})
 		if len(locked) == 0 {
 			return nil

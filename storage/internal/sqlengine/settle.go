@@ -61,7 +61,7 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 	// If an earlier transaction committed some items, do not return the error of a later retry that
 	// rolled back, because the caller would discard the committed results. The retried items keep
 	// the status ItemLocked.
-	if errors.Is(err, errKeyLocked) || len(pending) < len(items) && !errors.Is(err, storage.ErrOutcomeUnknown) {
+	if errors.Is(err, errKeyLocked) || (len(pending) < len(items) && !errors.Is(err, storage.ErrOutcomeUnknown)) {
 		err = nil
 	}
 	return out, err

@@ -37,8 +37,8 @@ func startsParameter(text string, i int) bool {
 	if text[i] != ':' || i+1 == len(text) || !isNameStart(text[i+1]) {
 		return false
 	}
-	return i == 0 || text[i-1] != ':' && !isName(text[i-1])
+	return i == 0 || (text[i-1] != ':' && !isName(text[i-1]))
 }
 
 func isNameStart(c byte) bool { return c >= 'a' && c <= 'z' }
-func isName(c byte) bool      { return isNameStart(c) || c >= '0' && c <= '9' || c == '_' }
+func isName(c byte) bool      { return isNameStart(c) || (c >= '0' && c <= '9') || c == '_' }

@@ -55,7 +55,7 @@ func Encodable(v any) error { return encodable(reflect.ValueOf(v), "$", map[uint
 
 func encodable(v reflect.Value, path string, open map[uintptr]bool) (err error) {
 	// encoding/json ignores the methods of *T, such as those of big.Int, if a T is not addressable.
-	if !v.IsValid() || marshals(v.Type()) || v.CanAddr() && marshals(v.Addr().Type()) {
+	if !v.IsValid() || marshals(v.Type()) || (v.CanAddr() && marshals(v.Addr().Type())) {
 		return nil
 	}
 	if k := v.Kind(); k == reflect.Pointer || k == reflect.Map || k == reflect.Slice {

@@ -41,7 +41,7 @@ const (
 type sortKey struct{ ready, position int64 }
 
 func (p sortKey) before(o sortKey) bool {
-	return p.ready < o.ready || p.ready == o.ready && p.position < o.position
+	return p.ready < o.ready || (p.ready == o.ready && p.position < o.position)
 }
 
 func (p sortKey) min(o sortKey) sortKey {

@@ -559,7 +559,7 @@ func (d *Dispatcher) LeasesShortened(items []storage.Renewal, res storage.RenewR
 
 // earliest returns the earlier of two times, treating the zero time as unset.
 func earliest(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
 	}
 	return a

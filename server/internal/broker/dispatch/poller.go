@@ -334,7 +334,7 @@ func (q *queue) prepare(cause Cause) *scan {
 			continue
 		}
 		id := w.req.ClaimID
-		if s.unscannedOnly && w.scanned || id != (storage.ClaimID{}) && ids[id] {
+		if (s.unscannedOnly && w.scanned) || (id != (storage.ClaimID{}) && ids[id]) {
 			continue
 		}
 		if rows >= maxRows || len(s.calls) >= maxRows {
@@ -490,7 +490,7 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 		q.scheduleLimited(s, res, now)
 		return
 	}
-	if unserved == 0 && !res.End || res.More && delivered > 0 {
+	if (unserved == 0 && !res.End) || (res.More && delivered > 0) {
 		// More messages may be ready.
 		q.empty = false
 		if q.waiting.Len() > 0 {

@@ -74,7 +74,7 @@ func (d *Dispatcher) revive(ctx context.Context, queueID int64, refs []storage.R
 	}
 	dead, err := d.store.ListMessages(ctx, filter)
 	for _, m := range dead.Messages {
-		if m.Attempt >= m.MaxAttempts || !m.ExpireTime.IsZero() && !m.ExpireTime.After(now) {
+		if m.Attempt >= m.MaxAttempts || (!m.ExpireTime.IsZero() && !m.ExpireTime.After(now)) {
 			continue
 		}
 		p := storage.RedriveParams{QueueID: queueID, Messages: []storage.Message{m}, MaxAttempts: m.MaxAttempts - m.Attempt}
@@ -105,7 +105,7 @@ func (d *Dispatcher) persist(queueID int64, timeout time.Duration, try func(cont
 				err = try(ctx)
 				cancel()
 			}
-			if !errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrOutcomeUnknown) || d.draining.Load() && n >= drainRetries {
+			if (!errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrOutcomeUnknown)) || (d.draining.Load() && n >= drainRetries) {
 				break
 			}
 		}

@@ -99,7 +99,7 @@ func (c *Cache) Scrape() (queues []Queue, age time.Duration) {
 	age = now.Sub(listed)
 	queues = slices.DeleteFunc(queues, func(q Queue) bool {
 		age = max(age, now.Sub(q.counted))
-		return q.Stats.AsOf.IsZero() || q.failed && now.Sub(q.counted) > failedCountTTL
+		return q.Stats.AsOf.IsZero() || (q.failed && now.Sub(q.counted) > failedCountTTL)
 	})
 	slices.SortFunc(queues, func(a, b Queue) int {
 		bySize := cmp.Compare(b.Stats.Live()+b.Stats.Incoming, a.Stats.Live()+a.Stats.Incoming)

@@ -82,7 +82,7 @@ func (m *Monitor) Overview(ctx context.Context, c access.Caller, r OverviewReque
 	}
 	var page []*diagnosis.DiagnosedQueue
 	for _, q := range candidates {
-		if !strings.Contains(q.Name, r.Search) || r.Only != nil && !r.Only[q.Name] || !permitted(q.Name) {
+		if !strings.Contains(q.Name, r.Search) || (r.Only != nil && !r.Only[q.Name]) || !permitted(q.Name) {
 			continue
 		}
 		if out.Total >= r.Offset && len(page) < r.Size {
@@ -97,7 +97,7 @@ func (m *Monitor) Overview(ctx context.Context, c access.Caller, r OverviewReque
 	}
 	for i, q := range page {
 		s := &out.Queues[i]
-		out.add(&s.Stats, s.HasProblem() || len(s.Findings) == 0 && q.Urgency > diagnosis.UrgencyNone)
+		out.add(&s.Stats, s.HasProblem() || (len(s.Findings) == 0 && q.Urgency > diagnosis.UrgencyNone))
 	}
 	if r.Order == ProblemsFirst {
 		slices.SortStableFunc(out.Queues, func(a, b QueueSummary) int { return trueFirst(a.HasProblem(), b.HasProblem()) })

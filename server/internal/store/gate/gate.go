@@ -94,7 +94,7 @@ func New(caps storage.Capabilities) *Gate {
 // Do runs call, which performs op, when the User of ctx may take a connection. call must not use
 // the Gate again.
 func (g *Gate) Do(ctx context.Context, op storeop.Op, call func() error) error {
-	if op.Has(storeop.Ungated) || g.singleWriter && op.Has(storeop.SharesCommit) {
+	if op.Has(storeop.Ungated) || (g.singleWriter && op.Has(storeop.SharesCommit)) {
 		return call()
 	}
 	u := From(ctx)

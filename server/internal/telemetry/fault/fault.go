@@ -234,7 +234,7 @@ func (t *Table) Run(ctx context.Context) {
 		r := t.record()
 		content, _ := json.Marshal(r.Episodes) // these types always encode
 		open := slices.ContainsFunc(r.Episodes, func(e episode) bool { return e.Until.IsZero() })
-		if len(r.Episodes) == 0 || bytes.Equal(content, published) && (!open || r.Now.Sub(at) < heartbeat) {
+		if len(r.Episodes) == 0 || (bytes.Equal(content, published) && (!open || r.Now.Sub(at) < heartbeat)) {
 			continue
 		}
 		if t.write(ctx, timeout, r, published == nil) == nil {
