@@ -328,7 +328,8 @@ func (s keyDriver) sweepBatches(ctx context.Context, limit int, out *storage.Swe
 	res, err := s.examineBatches(ctx, core.SortKeys(keys))
 	out.Ready = core.Union(out.Ready, res.Ready...)
 	out.NextWake = core.Earlier(out.NextWake, res.NextWake)
-	out.More = out.More || res.More || (len(keys) == limit && res.Locked > 0)
+	fullPage := len(keys) == limit && res.Locked > 0
+	out.More = out.More || res.More || fullPage
 	if err != nil {
 		return &storage.StepError{Step: "batches", Err: err}
 	}

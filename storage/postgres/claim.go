@@ -116,7 +116,9 @@ func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimR
 		out.FirstDuePosition = c.FirstDuePosition
 	}
 	want := int64(requestedMessages(p, todo))
-	more := c.picked >= want || c.moreDue || c.picked+c.due > int64(len(c.rows))
+	filled := c.picked >= want
+	leftCandidates := c.picked+c.due > int64(len(c.rows))
+	more := filled || c.moreDue || leftCandidates
 	out.More = (out.More || more) && c.limit == storage.LimitNone
 	out.DueEnd = c.open && !c.moreDue && c.limit == storage.LimitNone
 	out.End = c.open && !more && c.limit == storage.LimitNone
@@ -263,7 +265,8 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 		// The record of the claim id has since been deleted, so treat the request as a new claim.
 		out.Calls[i] = storage.ClaimOutcome{Status: storage.ClaimServed}
 		rows, known, err := s.claimOnce(ctx, p, []int{i})
-		if hasCode(err, codeUniqueViolation) || (err == nil && len(known) > 0) {
+		recordedAgain := err == nil && len(known) > 0
+		if hasCode(err, codeUniqueViolation) || recordedAgain {
 			continue
 		}
 		if err != nil {
@@ -289,8 +292,11 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 	for round := 0; ; round++ {
 		out, known, err = s.tryClaim(ctx, p, todo, core.MayRequeue(round, requeued))
 		out.requeued = requeued
-		if err != nil || !out.needsRequeue {
+		if err != nil {
 			return out, known, err
+		}
+		if !out.needsRequeue {
+			return out, known, nil
 		}
 		var positions []int64
 		args := requeueArgs{QueueID: p.QueueID, Limit: core.RequeueWindow, segmentArgs: segmentsOf(p.ScanFrom).segmentArgs}
@@ -308,8 +314,11 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 func (s *Store) tryClaim(ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool) (out claimRows, known []int, err error) {
 	if !s.limited.has(p.QueueID) {
 		out, known, err = s.claimUnlimited(ctx, p, todo, mayRequeue)
-		if err != nil || !out.limited {
+		if err != nil {
 			return out, known, err
+		}
+		if !out.limited {
+			return out, known, nil
 		}
 		s.limited.set(p.QueueID, true)
 		todo = without(todo, known)
@@ -342,8 +351,12 @@ func (s *Store) tryClaim(ctx context.Context, p storage.ClaimParams, todo []int,
 func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool) (out claimRows, known []int, err error) {
 	b := newClaimRequest(p, todo)
 	if !s.skipFastPath.has(p.QueueID) {
-		if out, served, err := s.claimReady(ctx, p, b); err != nil || served {
-			return out, nil, b.failed(err)
+		fast, served, err := s.claimReady(ctx, p, b)
+		if err != nil {
+			return fast, nil, b.failed(err)
+		}
+		if served {
+			return fast, nil, nil
 		}
 		s.skipFastPath.set(p.QueueID, true)
 	}

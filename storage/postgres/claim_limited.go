@@ -78,7 +78,8 @@ func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []
 		if err != nil {
 			return claimRows{}, known, err
 		}
-		if locked || !out.limited || try > 0 {
+		rowMissing := out.limited && !locked
+		if !rowMissing || try > 0 {
 			return out, known, nil
 		}
 		// Create the claim_limit row, which is missing if the limit was set directly in SQL.
@@ -118,7 +119,8 @@ func (s *Store) tryLimited(
 		*out = claimRows{now: l.Now, next: l.NextReady, limited: l.limited()}
 		fast = nil
 		fresh := without(todo, *known)
-		if !locked || !out.limited || l.Paused || len(fresh) == 0 {
+		limitsApply := locked && out.limited
+		if !limitsApply || l.Paused || len(fresh) == 0 {
 			return nil, false
 		}
 		allowed, reason = core.Allow(requestedMessages(p, fresh), l.MaxInFlight, l.Leased, l.bucket(), l.Now)

@@ -50,7 +50,8 @@ func (s *Store) runReady(ctx context.Context, claims []*readyClaim) error {
 		steps = append(setLockTimeout(groupLockTimeout), steps...)
 	}
 	err := s.write(ctx, "claim", steps...)
-	if errors.Is(err, storage.ErrRefused) || (shared && errors.Is(err, storage.ErrLocked)) {
+	groupBlocked := shared && errors.Is(err, storage.ErrLocked)
+	if errors.Is(err, storage.ErrRefused) || groupBlocked {
 		for _, c := range claims {
 			c.rows = claimRows{}
 			c.served = false
@@ -113,7 +114,9 @@ func (s *Store) readyStep(claims []*readyClaim, usage *usageArgs) step {
 		index[c.params.QueueID] = i
 		hasIDs = hasIDs || len(c.request.claimIDs) > 0
 		maxBytes := c.request.byteLimit(c.params)
-		if share := core.MaxGroupBytes / int64(len(claims)); len(claims) > 1 && (maxBytes == 0 || maxBytes > share) {
+		share := core.MaxGroupBytes / int64(len(claims))
+		exceedsShare := maxBytes == 0 || maxBytes > share
+		if len(claims) > 1 && exceedsShare {
 			maxBytes = share
 		}
 		args.add(c, maxBytes)

@@ -44,8 +44,11 @@ func (s *Store) completeKeyed(ctx context.Context, items []storage.Settlement, w
 		return slices.Concat([]step{lockRefs(&s.sql.LockKeys, refs, wait), complete}, s.advanceKeys(refs...), t.finishIf(args.Reports))
 	})
 	out.Ready = t.ready
-	if err != nil || len(postponed) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(postponed) == 0 {
+		return nil
 	}
 	repaired, _, err := s.repairOrderingKeys(ctx, postponed)
 	if err != nil {

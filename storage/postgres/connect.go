@@ -196,8 +196,11 @@ func isDirect(ctx context.Context, conn *pgconn.PgConn) (bool, error) {
 // queryText returns the single value that sql selects. It creates no prepared statement.
 func queryText(ctx context.Context, conn *pgconn.PgConn, sql string) (string, error) {
 	results, err := conn.Exec(ctx, sql).ReadAll()
-	if err != nil || len(results) == 0 || len(results[0].Rows) == 0 {
+	if err != nil {
 		return "", err
+	}
+	if len(results) == 0 || len(results[0].Rows) == 0 {
+		return "", nil
 	}
 	return string(results[0].Rows[0][0]), nil
 }

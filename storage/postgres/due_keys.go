@@ -130,8 +130,11 @@ func (s keyDriver) Repair(ctx context.Context, ids []int64) (core.RepairedKeys, 
 	if errors.Is(err, storage.ErrLocked) {
 		err = nil // the keys stay woken
 	}
-	if err != nil || len(groups) == 0 {
+	if err != nil {
 		return out, err
+	}
+	if len(groups) == 0 {
+		return out, nil
 	}
 	res, _, err := s.repairGroups(ctx, groups, groupCheck{})
 	out.Locked += res.Locked

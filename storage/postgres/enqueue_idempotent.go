@@ -46,8 +46,12 @@ func (s *Store) enqueueIdempotent(ctx context.Context, p storage.EnqueueParams) 
 func retryWithKeys(ctx context.Context, op string, ordered bool, wait storage.LockWait, tx func(storage.LockWait) (again bool, err error)) error {
 	try := func(wait storage.LockWait) error {
 		for range keyTries {
-			if again, err := tx(wait); err != nil || !again {
+			again, err := tx(wait)
+			if err != nil {
 				return err
+			}
+			if !again {
+				return nil
 			}
 		}
 		return fmt.Errorf("postgres: %s: %w: an idempotency key was deleted concurrently on every attempt", op, storage.ErrLostRace)
@@ -128,8 +132,11 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 			return append(t.insertPlanned(messages, &plan, reserved, ordering, &rows), t.finishIf(changesCounts(messages))...)
 		}))
 	})
-	if err != nil || again {
+	if err != nil {
 		return storage.EnqueueResult{}, again, err
+	}
+	if again {
+		return storage.EnqueueResult{}, true, nil
 	}
 	out = storage.EnqueueResult{Items: plan.Items, Now: now}
 	if plan.Reused {

@@ -62,8 +62,11 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 			return slices.Concat(steps, s.advanceKeys(it.Ref), t.finishIf(promotes || changesCounts(it.FollowUps)))
 		}))
 	})
-	if err != nil || again || settled.Status != storage.ItemApplied {
+	if err != nil {
 		return out, again, mapMissingQueue("settle", err)
+	}
+	if again || settled.Status != storage.ItemApplied {
+		return out, again, nil
 	}
 	t.report(it.FollowUps, plan.Items)
 	followUpQueues := core.AddFollowUps(settled, plan.Items)

@@ -34,7 +34,8 @@ func (b *groupBounds) lower(since time.Time) (changed bool) {
 		changed = true
 	}
 	for i, c := range b.waiting {
-		if since.Before(c.ReadyTime) || (since.Equal(c.ReadyTime) && c.Position != 0) {
+		skipsTies := since.Equal(c.ReadyTime) && c.Position != 0
+		if since.Before(c.ReadyTime) || skipsTies {
 			b.waiting[i] = storage.ScanCursor{Priority: c.Priority, ReadyTime: since}
 			changed = true
 		}

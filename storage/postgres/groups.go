@@ -334,7 +334,8 @@ func (s *Store) outdatedGroups(ctx context.Context, ids []int64, check groupChec
 			return nil, err
 		}
 		for _, g := range groups {
-			if g.storedCount != g.Stored.Admitted || g.Outdated() || check.removes(g) {
+			miscounted := g.storedCount != g.Stored.Admitted
+			if miscounted || g.Outdated() || check.removes(g) {
 				outdated = append(outdated, g.keyID)
 			}
 		}

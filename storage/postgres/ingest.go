@@ -220,7 +220,9 @@ func (s ingestDriver) move(ctx context.Context, rows []storage.Incoming) (res st
 		res, again, err = s.moveOnce(ctx, rows)
 		return again, err
 	}))
-	if c := code(err); errors.Is(err, storage.ErrRefused) && c != "" && (c[:2] == classData || c[:2] == classIntegrity) {
+	c := code(err)
+	invalidRow := errors.Is(err, storage.ErrRefused) && c != "" && (c[:2] == classData || c[:2] == classIntegrity)
+	if invalidRow {
 		err = &core.InvalidRowError{Reason: "the database rejected the message with SQLSTATE " + c + "; see the database's log"}
 	}
 	return res, err

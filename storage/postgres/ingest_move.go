@@ -43,8 +43,11 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 		in = ingestion{transaction: t}
 		return in.lock(batch)
 	})
-	if err != nil || in.again {
+	if err != nil {
 		return res, in.again, err
+	}
+	if in.again {
+		return res, true, nil
 	}
 	for i, position := range in.positions {
 		if status := t.refused[position]; status != 0 {

@@ -75,8 +75,11 @@ func (s *Store) checkListenDatabase(ctx context.Context, conn *pgx.Conn) ([]stor
 		return nil, classify("listen", err, false)
 	}
 	rows, err := s.query(ctx, identity)
-	if err != nil || rows[0][0] == listening {
+	if err != nil {
 		return nil, err
+	}
+	if rows[0][0] == listening {
+		return nil, nil
 	}
 	return []storage.Finding{doctor.Fault(
 		"--listen-url and --storage connect to different databases, so no notifications arrive", "correct --listen-url")}, nil
@@ -299,12 +302,14 @@ func (s *Store) awaitNotification(ctx context.Context, conn *pgx.Conn, onNotice 
 	n, err := conn.WaitForNotification(wait)
 	if err == nil {
 		notice := parseNotice(n.Payload)
-		if len(notice.Queues) > 0 || len(notice.Claims) > 0 || notice.Incoming || notice.Sender != 0 {
+		recognized := len(notice.Queues) > 0 || len(notice.Claims) > 0 || notice.Incoming || notice.Sender != 0
+		if recognized {
 			onNotice(notice)
 		}
 		return nil
 	}
-	if ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) || conn.IsClosed() {
+	idle := ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded)
+	if !idle || conn.IsClosed() {
 		return err
 	}
 	ping, done := context.WithTimeout(ctx, pingInterval)

@@ -160,8 +160,11 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	db := stdlib.OpenDB(*t.connConfig())
 	defer func() { _ = db.Close() }()
 	p, err := planMigration(ctx, t, db)
-	if err != nil || len(p.Statements) == 0 {
+	if err != nil {
 		return "", classify("migrate", err, false)
+	}
+	if len(p.Statements) == 0 {
+		return "", nil
 	}
 	var script strings.Builder
 	for _, step := range p.Steps() {

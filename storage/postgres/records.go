@@ -35,8 +35,11 @@ func (s *Store) PutRecord(ctx context.Context, p storage.PutRecordParams) error 
 	default:
 		st = s.sql.RecordPut.optional(put, &none{}, &matched)
 	}
-	if err := s.write(ctx, "put record", st); err != nil || matched || p.IfVersion == storage.AnyVersion {
+	if err := s.write(ctx, "put record", st); err != nil {
 		return err
+	}
+	if matched || p.IfVersion == storage.AnyVersion {
+		return nil
 	}
 	return storage.ErrVersionMismatch
 }

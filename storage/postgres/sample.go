@@ -69,8 +69,11 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 		}
 		return err
 	})
-	if err != nil || len(out.Callbacks) == 0 {
+	if err != nil {
 		return out, err
+	}
+	if len(out.Callbacks) == 0 {
+		return out, nil
 	}
 	return out, s.markHeld(ctx, out.Callbacks)
 }

@@ -31,8 +31,9 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 	simple := !slices.ContainsFunc(items, func(it storage.Settlement) bool {
 		return it.Action != storage.ActionComplete || it.Result != nil || it.Error != ""
 	})
+	keyed := core.Keyed(items[0].Ref)
 	var err error
-	switch keyed := core.Keyed(items[0].Ref); {
+	switch {
 	case mode.WaitForRow:
 		err = s.write(ctx, "settle", settleStep(&s.sql.SettleWait, items, &out))
 	case simple && keyed:
@@ -88,7 +89,8 @@ func settleStep(settle *statement[settleArgs, settleRow], items []storage.Settle
 		it := &items[i]
 		args.add(it.Ref, it.Token)
 		args.Actions[i] = int16(it.Action)
-		if it.Action == storage.ActionRelease || (it.Action == storage.ActionRetry && it.HasDelay) {
+		explicitDelay := it.Action == storage.ActionRelease || (it.Action == storage.ActionRetry && it.HasDelay)
+		if explicitDelay {
 			args.DelaysUS[i] = new(max(it.Delay, 0).Microseconds())
 		}
 		args.Errors[i] = nullText(it.Error)

@@ -37,8 +37,11 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	if *driver.batchWoken {
 		err = errors.Join(err, driver.sweepBatches(ctx, max(p.Limit, 1), &out))
 	}
-	if err != nil || p.SkipScan {
+	if err != nil {
 		return out, err
+	}
+	if p.SkipScan {
+		return out, nil
 	}
 	limit := int64(max(p.Limit, 1))
 	since := s.keyUse.since(now, p.IdleFor)
@@ -230,7 +233,9 @@ func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 func (u *keyUse) record(now time.Time, next int64, idle time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if n := len(u.samples); idle > 0 && (n == 0 || now.Sub(u.samples[n-1].at) >= idle/samplesPerIdlePeriod) {
+	n := len(u.samples)
+	sampleDue := n == 0 || now.Sub(u.samples[n-1].at) >= idle/samplesPerIdlePeriod
+	if idle > 0 && sampleDue {
 		u.samples = append(u.samples, xidSample{at: now, next: next})
 	}
 }

@@ -85,8 +85,11 @@ type transaction struct {
 // have become due. It calls build for every run. The result is never nil.
 func (s *Store) change(ctx context.Context, op string, build func(*transaction) []step) (*transaction, error) {
 	t, err := s.commit(ctx, op, build)
-	if err != nil || len(t.due) == 0 {
+	if err != nil {
 		return t, err
+	}
+	if len(t.due) == 0 {
+		return t, nil
 	}
 	released, err := s.examineBatches(ctx, t.due)
 	if err != nil {
@@ -149,9 +152,10 @@ func (t *transaction) finishInsert(messages []storage.NewMessage) []step {
 		return nil
 	}
 	// A replacement changes other messages, and a delay makes it necessary to read deferred members.
-	if len(t.cancelled) > 0 || slices.ContainsFunc(messages, func(m storage.NewMessage) bool {
+	replacesOrWaits := func(m storage.NewMessage) bool {
 		return m.Replaces() || m.Delay > 0 || !m.AvailableTime.IsZero()
-	}) {
+	}
+	if len(t.cancelled) > 0 || slices.ContainsFunc(messages, replacesOrWaits) {
 		return []step{t.finish()}
 	}
 	for i := range messages {

@@ -35,8 +35,11 @@ func refuseUnverifiedEngine(_ context.Context, conn *pgconn.PgConn) error {
 // https://docs.citusdata.com/en/v13.0/develop/api_metadata.html.
 func (s *Store) checkCitus(ctx context.Context, faults *doctor.Startup) error {
 	installed, err := s.query(ctx, "SELECT 1 WHERE to_regclass('pg_catalog.pg_dist_partition') IS NOT NULL")
-	if err != nil || len(installed) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(installed) == 0 {
+		return nil
 	}
 	tables, err := s.query(ctx, `SELECT c.relname FROM pg_catalog.pg_dist_partition p JOIN pg_class c ON c.oid = p.logicalrelid
 		WHERE c.relnamespace = to_regnamespace('queuebox') ORDER BY 1`)

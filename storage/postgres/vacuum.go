@@ -164,7 +164,8 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 	v.denied = len(tables) == 0
 	now := time.Now //nolint:forbidigo // Only schedules local work; never compared with database time.
 	for _, t := range tables {
-		if t.Dead < rows || float64(t.Dead) < vacuumShare*float64(t.Live) || now().Before(v.notBefore[t.Name]) {
+		fewDead := t.Dead < rows || float64(t.Dead) < vacuumShare*float64(t.Live)
+		if fewDead || now().Before(v.notBefore[t.Name]) {
 			continue
 		}
 		if last, ok := v.horizon[t.Name]; ok && t.Horizon <= last {
