@@ -51,6 +51,7 @@ func (s *Store) applyMarks(ctx context.Context, marks []mark, out *storage.Apply
 			// A group or a batch is locked. Leave their messages to a later call.
 			n, err = s.finishOnce(ctx, slices.DeleteFunc(slices.Clone(chunk), func(m mark) bool { return isCounted(m.ref()) }), true, out)
 		}
+
 		done += n
 		if err != nil {
 			return done, err
@@ -74,6 +75,7 @@ func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int,
 		err = s.read(ctx, "finish: scan", scan)
 		return marks, err
 	}
+
 	var next string
 	reset := func() { marks = marks[:0] }
 	err = s.read(ctx, "finish: scan", s.sql.MarkScan.each(args, reset, func(row *markScanRow) error {
@@ -88,6 +90,7 @@ func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int,
 		s.markedCursor.reset()
 		return nil, err
 	}
+
 	s.markedCursor.set(next)
 	return marks, nil
 }
@@ -135,6 +138,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 	if err != nil {
 		return 0, err
 	}
+
 	var ready []storage.QueueReady
 	for _, row := range rows {
 		out.Now = row.Now
@@ -151,6 +155,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 			ready = append(ready, storage.QueueReady{QueueID: row.QueueID, ReadyTime: row.ReadyTime})
 		}
 	}
+
 	out.Ready = core.AddReady(core.MergeReady(out.Ready, ready), out.Now, t.ready...)
 	return done, nil
 }

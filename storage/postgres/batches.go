@@ -66,6 +66,7 @@ func (r *batchRow) batch(key core.Key) (*batch, error) {
 		Holds:    r.Holds,
 		WakeTime: r.WakeTime,
 	}
+
 	if r.Queues == "" {
 		return b, nil
 	}
@@ -117,6 +118,7 @@ func (t *transaction) storeBatches(batches []*batch) (steps []step) {
 			removed = append(removed, b.key)
 			continue
 		}
+
 		queues, _ := json.Marshal(b.Queues) // cannot fail for a map of integers
 		a.QueueIDs = append(a.QueueIDs, b.key.QueueID)
 		a.Names = append(a.Names, b.key.Name)
@@ -134,11 +136,13 @@ func (t *transaction) storeBatches(batches []*batch) (steps []step) {
 		a.IsCancelled = append(a.IsCancelled, b.Cancelled)
 		a.IsAccepted = append(a.IsAccepted, b.Accepted)
 		a.Queues = append(a.Queues, string(queues))
+
 		t.nextWake = core.Earlier(t.nextWake, b.WakeTime)
 		if b.Due() {
 			t.due = append(t.due, b.key)
 		}
 	}
+
 	if len(a.Names) > 0 {
 		steps = append(steps, t.sql.BatchStore.exec(a))
 	}
@@ -159,6 +163,7 @@ func (t *transaction) applyBatches(batches []*batch) (store []step, accepted boo
 			t.rerun = true
 		}
 	}
+
 	for position, m := range t.joining {
 		if m.Batch.Key != "" {
 			t.checkMember(position, m, byKey[batchKey(m.Batch)])
@@ -171,6 +176,7 @@ func (t *transaction) applyBatches(batches []*batch) (store []step, accepted boo
 	if t.err != nil || t.rerun || len(t.refused) > 0 {
 		return nil, false
 	}
+
 	for _, b := range batches {
 		if c := t.batches[b.key]; b.hasRecord() || c.Creates() {
 			b.Apply(c, b.now)
@@ -187,8 +193,8 @@ func (t *transaction) checkMember(position int64, m *storage.NewMessage, b *batc
 	case b == nil:
 		t.err = storage.ErrQueueNotFound
 	case b.Cancelled && m.BatchInherited && !t.cancelled[b.key]:
-		// It is too late to cancel the message, which would change its key and its group. The mark is
-		// final, so the next run can rely on it.
+		// It is too late in this run to cancel the message, which would change its key and its group.
+		// A batch stays cancelled, so the next run can store the message as cancelled.
 		put(&t.cancelled, b.key, true)
 		t.rerun = true
 	default:
@@ -218,8 +224,10 @@ func (s *Store) examineBatches(ctx context.Context, keys []core.Key) (out core.R
 		case !errors.Is(err, storage.ErrLocked):
 			errs = append(errs, err)
 		case len(some) > 1:
+			// Retry each half, to separate the locked batches from the others.
 			work = append(work, some[:len(some)/2], some[len(some)/2:])
 		}
+
 		out.Ready = core.Union(out.Ready, t.ready...)
 		out.More = out.More || t.more
 		out.NextWake = core.Earlier(out.NextWake, t.nextWake)
@@ -267,6 +275,7 @@ func (t *transaction) examine(keys namedKeys) []step {
 		callbacks[key] = append(callbacks[key], c)
 		return nil
 	})
+
 	admit := after(func() []step { return t.admit(groups) })
 	release := after(func() []step {
 		steps := t.release(batches, callbacks)
@@ -275,6 +284,7 @@ func (t *transaction) examine(keys namedKeys) []step {
 		}
 		return slices.Concat(steps, t.readChangedGroups(&groups), []step{admit})
 	})
+
 	return append(setLockTimeout(sweepLockTimeout), lock.andThen(func() []step {
 		return slices.Concat(t.lockGroups(), t.lockBatches(keys, 1, &batches), []step{release})
 	}))
@@ -297,6 +307,7 @@ func (t *transaction) release(batches []*batch, callbacks map[core.Key][]*callba
 		if b.Due() && !b.WakeTime.IsZero() {
 			t.stillDue++
 		}
+
 		for _, c := range own {
 			if c.flow.Waits() {
 				continue
@@ -312,6 +323,7 @@ func (t *transaction) release(batches []*batch, callbacks map[core.Key][]*callba
 			}
 		}
 	}
+
 	steps := t.storeBatches(batches)
 	if len(args.Positions) > 0 {
 		steps = append(steps, t.sql.CallbacksRelease.exec(args))
@@ -325,6 +337,7 @@ func (s keyDriver) sweepBatches(ctx context.Context, limit int, out *storage.Swe
 	if err := s.read(ctx, "sweep keys", s.sql.BatchesWoken.all(s.wokenArgs(limit), &keys)); err != nil {
 		return &storage.StepError{Step: "batches", Err: err}
 	}
+
 	res, err := s.examineBatches(ctx, core.SortKeys(keys))
 	out.Ready = core.Union(out.Ready, res.Ready...)
 	out.NextWake = core.Earlier(out.NextWake, res.NextWake)
@@ -376,11 +389,14 @@ func (s *Store) DecideBatch(ctx context.Context, ref storage.BatchRef, decision 
 	if err != nil {
 		return storage.DecideBatchResult{}, err
 	}
+
 	out := storage.DecideBatchResult{Batch: found[0].visible(), Ready: len(t.ready) > 0, Now: found[0].now}
 	if len(t.due) == 0 {
 		return out, nil
 	}
-	// The decision is committed, so a failure to read the effect of the release is not the call's.
+
+	// Read the batch again, because its callbacks were released after the commit. The decision
+	// stands even if this read fails, so the error is ignored.
 	if released, err := s.GetBatch(ctx, ref); err == nil {
 		out.Batch = released
 	}

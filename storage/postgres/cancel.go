@@ -24,6 +24,7 @@ type cancelRow struct {
 func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResult, error) {
 	out := storage.CancelResult{Ref: ref}
 	notFound := fmt.Errorf("postgres: cancel: %w", storage.ErrMessageNotFound)
+
 	var (
 		row         cancelRow
 		m           storage.Message
@@ -36,6 +37,7 @@ func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResu
 		s.sql.AwaitStandby.exec(none{}),
 		s.sql.Now.one(none{}, &out.Now),
 	}
+
 	if core.Keyed(out.Ref) {
 		if err := s.waitRow(ctx, "cancel", out.Ref); err != nil {
 			return storage.CancelResult{}, err
@@ -45,6 +47,7 @@ func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResu
 	if err != nil {
 		return storage.CancelResult{}, err
 	}
+
 	out.Ready = len(t.ready) > 0
 	switch {
 	case live && row.NewState != nil:
@@ -72,6 +75,7 @@ func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (sto
 	if err != nil {
 		return storage.BulkResult{}, err
 	}
+
 	return storage.BulkResult{
 		Changed:       refsAt(seen, row.Changed),
 		StopRequested: refsAt(seen, row.StopRequested),

@@ -21,6 +21,7 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 	if err != nil {
 		return storage.RenewResult{}, err
 	}
+
 	for i := range out.Items {
 		out.Items[i].Status = storage.ItemApplied
 	}
@@ -31,5 +32,6 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 			gone = append(gone, row.Ord-1)
 		}
 	}
+
 	return s.claimWriter.ExplainLost(ctx, claims, gone, out)
 }

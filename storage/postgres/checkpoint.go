@@ -20,11 +20,13 @@ func newCheckpointArgs(items []storage.Renewal) checkpointArgs {
 		if !c.HasData && !c.HasProgress {
 			continue
 		}
+
 		if len(args.Checkpoints) == 0 {
 			args.Checkpoints = make([][]byte, len(items))
 			args.CheckpointSequences = make([]int64, len(items))
 			args.Progress = make([]*string, len(items))
 		}
+
 		if c.HasData {
 			args.Checkpoints[i] = nonNil(c.Data)
 			args.CheckpointSequences[i] = c.Sequence

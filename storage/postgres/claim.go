@@ -40,6 +40,7 @@ func segmentsOf(cursors []storage.ScanCursor) segments {
 			cmp.Compare(b.Priority, a.Priority), a.ReadyTime.Compare(b.ReadyTime), cmp.Compare(a.Position, b.Position),
 		)
 	})
+
 	var g segments
 	add := func(highest, lowest int64, from time.Time, position int64, hasCursor bool) {
 		if highest < lowest {
@@ -51,6 +52,7 @@ func segmentsOf(cursors []storage.ScanCursor) segments {
 		g.FromPositions = append(g.FromPositions, position)
 		g.hasCursor = append(g.hasCursor, hasCursor)
 	}
+
 	next := int64(math.MaxInt32)
 	for _, h := range sorted {
 		p := int64(h.Priority)
@@ -93,7 +95,7 @@ type claimRows struct {
 	// needsRequeue is set if the statement leased nothing because it reached a message whose lease has
 	// expired. That message must first be moved behind the waiting ones (C9).
 	needsRequeue bool
-	requeued     []int64 // see storage.ClaimResult.Requeued
+	requeued     []int64 // positions of the messages that were requeued before the statement ran
 }
 
 // firstDueRow holds the columns for [storage.ClaimResult.FirstDue].
@@ -115,6 +117,7 @@ func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimR
 		out.FirstDue = c.FirstDue
 		out.FirstDuePosition = c.FirstDuePosition
 	}
+
 	want := int64(requestedMessages(p, todo))
 	filled := c.picked >= want
 	leftCandidates := c.picked+c.due > int64(len(c.rows))
@@ -122,6 +125,7 @@ func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimR
 	out.More = (out.More || more) && c.limit == storage.LimitNone
 	out.DueEnd = c.open && !c.moreDue && c.limit == storage.LimitNone
 	out.End = c.open && !more && c.limit == storage.LimitNone
+
 	// The messages for each Claim request are contiguous in c.rows, so give each request a subslice
 	// instead of a copy.
 	for from := 0; from < len(c.rows); {
@@ -166,6 +170,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	if len(todo) == 0 {
 		return out, nil
 	}
+
 	began := time.Now() //nolint:forbidigo // Measures a local duration.
 	err := s.claimAll(ctx, p, todo, &out)
 	if err != nil {
@@ -183,6 +188,7 @@ func (s *Store) claimAll(ctx context.Context, p storage.ClaimParams, todo []int,
 	if err != nil {
 		return err
 	}
+
 	// A replay is a retry of an earlier Claim request, recognized by the claim id that the client
 	// sent with both (C14). Replays are rare, so handle them one at a time.
 	for _, i := range replays {
@@ -206,6 +212,7 @@ func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []in
 		if len(replays) == 0 {
 			return s.claimSingly(ctx, p, todo, out)
 		}
+
 		rest := slices.DeleteFunc(slices.Clone(todo), func(i int) bool { return slices.Contains(replays, i) })
 		if len(rest) == 0 {
 			return replays, nil
@@ -216,6 +223,7 @@ func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []in
 	if err != nil {
 		return nil, err
 	}
+
 	rows.addTo(p, todo, out)
 	return replays, nil
 }
@@ -227,6 +235,7 @@ func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []i
 	if len(todo) == 1 {
 		return todo, nil
 	}
+
 	for _, i := range todo {
 		known, err := s.claimCalls(ctx, p, []int{i}, out)
 		if err != nil {
@@ -262,6 +271,7 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 			out.DueEnd = false
 			return nil
 		}
+
 		// The record of the claim id has since been deleted, so treat the request as a new claim.
 		out.Calls[i] = storage.ClaimOutcome{Status: storage.ClaimServed}
 		rows, known, err := s.claimOnce(ctx, p, []int{i})
@@ -298,6 +308,7 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 		if !out.needsRequeue {
 			return out, known, nil
 		}
+
 		var positions []int64
 		args := requeueArgs{QueueID: p.QueueID, Limit: core.RequeueWindow, segmentArgs: segmentsOf(p.ScanFrom).segmentArgs}
 		requeue := s.sql.ClaimRequeue.all(args, &positions)
@@ -320,18 +331,21 @@ func (s *Store) tryClaim(ctx context.Context, p storage.ClaimParams, todo []int,
 		if !out.limited {
 			return out, known, nil
 		}
+
 		s.limited.set(p.QueueID, true)
 		todo = without(todo, known)
 		if len(todo) == 0 {
 			return out, known, nil
 		}
 	}
+
 	var more []int
 	out = claimRows{}
 	err = p.Alone(func() (err error) {
 		out, more, err = s.claimLimited(ctx, p, todo, mayRequeue)
 		return err
 	})
+
 	if err == nil && !out.limited {
 		// The queue no longer has an in-flight or rate limit, so switch back to claimUnlimited.
 		s.limited.set(p.QueueID, false)
@@ -340,6 +354,7 @@ func (s *Store) tryClaim(ctx context.Context, p storage.ClaimParams, todo []int,
 			err = fmt.Errorf("postgres: claim: %w: the queue's limits changed during the claim; retry", storage.ErrLostRace)
 		}
 	}
+
 	known = append(known, more...)
 	slices.Sort(known)
 	return out, known, err
@@ -360,11 +375,14 @@ func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo 
 		}
 		s.skipFastPath.set(p.QueueID, true)
 	}
+
+	// Let the next claim try the fast statement again if it would have sufficed for this one.
 	defer func() {
 		if err == nil && out.suitsFastPath() {
 			s.skipFastPath.set(p.QueueID, false)
 		}
 	}()
+
 	claim := s.sql.Claim.each(b.args(p, mayRequeue), out.reset, out.reader(b, p))
 	steps := append(s.findCalls(p, b, &known), claim)
 	if err := p.Alone(func() error { return s.write(ctx, "claim", steps...) }); err != nil {
@@ -374,6 +392,7 @@ func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo 
 		s.forgetQueue(p.QueueID)
 		return claimRows{}, nil, fmt.Errorf("postgres: claim: %w", storage.ErrQueueNotFound)
 	}
+
 	out.sort()
 	return out, known, nil
 }
@@ -405,6 +424,7 @@ func newClaimRequest(p storage.ClaimParams, todo []int) *claimRequest {
 		workers:  make([]string, len(todo)),
 		idOfCall: make([]*[16]byte, len(todo)),
 	}
+
 	for n, i := range todo {
 		call := &p.Calls[i]
 		for range max(call.Max, 1) {
@@ -418,6 +438,7 @@ func newClaimRequest(p storage.ClaimParams, todo []int) *claimRequest {
 		}
 		b.maxPayloadBytes = max(b.maxPayloadBytes, call.MaxPayloadBytes)
 	}
+
 	b.tokens = newTokens(len(b.callOf))
 	return b
 }
@@ -518,11 +539,13 @@ func (c *claimRows) sort() {
 	if slices.IsSortedFunc(c.owners, byRank) {
 		return
 	}
+
 	order := make([]int, len(c.rows))
 	for i := range order {
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return byRank(c.owners[a], c.owners[b]) })
+
 	c.rows = core.Map(order, func(i int) storage.Claimed { return c.rows[i] })
 	c.owners = core.Map(order, func(i int) rowOwner { return c.owners[i] })
 }
@@ -581,6 +604,7 @@ func (r *claimedRow) message(queueID int64, workerID string) (storage.Message, e
 		ClaimTime:      r.ClaimTime,
 		Checkpoint:     r.CheckpointData,
 	}
+
 	setGroup(&m, r.GroupKey)
 	err := r.DecodeInto(&m)
 	return m, err
@@ -601,6 +625,7 @@ func (c *claimRows) reader(b *claimRequest, p storage.ClaimParams) func(*claimRo
 		c.moreDue = row.MoreDue
 		c.firstDueRow = row.firstDueRow
 		c.needsRequeue = row.Requeue
+
 		if row.Rank == 0 {
 			return nil
 		}
@@ -615,6 +640,7 @@ func (c *claimRows) add(b *claimRequest, p storage.ClaimParams, rank int64, row 
 		c.rows = make([]storage.Claimed, 0, size)
 		c.owners = make([]rowOwner, 0, size)
 	}
+
 	call := b.todo[b.callOf[rank-1]-1]
 	m, err := row.message(p.QueueID, p.Calls[call].WorkerID)
 	c.owners = append(c.owners, rowOwner{call, rank})

@@ -82,6 +82,7 @@ func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []
 		if !rowMissing || try > 0 {
 			return out, known, nil
 		}
+
 		// Create the claim_limit row, which is missing if the limit was set directly in SQL.
 		q, err := s.GetQueueByID(ctx, p.QueueID)
 		if err != nil {
@@ -108,6 +109,7 @@ func (s *Store) tryLimited(
 		fast    *readyClaim   // set if the fast statement ran
 		b       *claimRequest // set if a claim statement was built
 	)
+
 	queue := queueArgs{QueueID: p.QueueID}
 	first := append(make([]step, 0, 4),
 		s.sql.LimitLock.optional(queue, &none{}, &locked),
@@ -115,6 +117,7 @@ func (s *Store) tryLimited(
 		s.sql.LimitState.optional(limitStateArgs{QueueID: p.QueueID, Wanted: int64(requestedMessages(p, todo))}, &l, &exists),
 	)
 	first = append(first, s.findCalls(p, newClaimRequest(p, todo), known)...)
+
 	err = s.transact(ctx, "claim", first, func() ([]step, bool) {
 		*out = claimRows{now: l.Now, next: l.NextReady, limited: l.limited()}
 		fast = nil
@@ -123,12 +126,14 @@ func (s *Store) tryLimited(
 		if !limitsApply || l.Paused || len(fresh) == 0 {
 			return nil, false
 		}
+
 		allowed, reason = core.Allow(requestedMessages(p, fresh), l.MaxInFlight, l.Leased, l.bucket(), l.Now)
 		b = newClaimRequest(p, fresh)
 		b.truncate(allowed)
 		if allowed == 0 {
 			return nil, filled > 0 // commit any rows that limit_fill inserted
 		}
+
 		usage := l.usage(p.QueueID)
 		if tryFast && reason == storage.LimitNone {
 			fast = &readyClaim{params: p, request: b}
@@ -148,6 +153,7 @@ func (s *Store) tryLimited(
 	case out.suitsFastPath():
 		s.skipFastPath.set(p.QueueID, false)
 	}
+
 	out.limited = l.limited()
 	out.sort()
 	if reason != storage.LimitNone && len(out.rows) == allowed {
@@ -167,6 +173,7 @@ func (l *limitState) nextAllowed(reason storage.Limit, rows []storage.Claimed) t
 		}
 		return b.Next()
 	}
+
 	first := l.FirstEnd
 	for _, row := range rows {
 		first = core.Earlier(first, row.Message.LeaseEnd)

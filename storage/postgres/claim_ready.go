@@ -36,6 +36,7 @@ func (s *Store) claimReady(ctx context.Context, p storage.ClaimParams, b *claimR
 	} else {
 		err = p.Alone(func() error { return run(c) })
 	}
+
 	c.rows.sort()
 	return c.rows, c.served, err
 }
@@ -49,6 +50,7 @@ func (s *Store) runReady(ctx context.Context, claims []*readyClaim) error {
 	if shared && steps[0].sql == s.sql.ClaimReadyIDs.sql {
 		steps = append(setLockTimeout(groupLockTimeout), steps...)
 	}
+
 	err := s.write(ctx, "claim", steps...)
 	groupBlocked := shared && errors.Is(err, storage.ErrLocked)
 	if errors.Is(err, storage.ErrRefused) || groupBlocked {
@@ -113,6 +115,7 @@ func (s *Store) readyStep(claims []*readyClaim, usage *usageArgs) step {
 	for i, c := range claims {
 		index[c.params.QueueID] = i
 		hasIDs = hasIDs || len(c.request.claimIDs) > 0
+
 		maxBytes := c.request.byteLimit(c.params)
 		share := core.MaxGroupBytes / int64(len(claims))
 		exceedsShare := maxBytes == 0 || maxBytes > share
@@ -121,6 +124,7 @@ func (s *Store) readyStep(claims []*readyClaim, usage *usageArgs) step {
 		}
 		args.add(c, maxBytes)
 	}
+
 	reset := func() {
 		for _, c := range claims {
 			c.rows = claimRows{open: true}
@@ -134,6 +138,7 @@ func (s *Store) readyStep(claims []*readyClaim, usage *usageArgs) step {
 		if row.Now.IsZero() {
 			return c.rows.add(c.request, c.params, row.Rank-int64(baseRanks[i]), &row.leasedRow)
 		}
+
 		c.served = true
 		c.rows.now = row.Now
 		c.rows.picked = row.Picked
@@ -142,6 +147,7 @@ func (s *Store) readyStep(claims []*readyClaim, usage *usageArgs) step {
 		c.rows.version = row.Version
 		return nil
 	}
+
 	switch {
 	case usage != nil:
 		return s.sql.ClaimReadyLimited.each(readyLimitedArgs{readyIDsArgs: args, usageArgs: *usage}, reset, read)

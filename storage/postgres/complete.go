@@ -27,14 +27,15 @@ type completeKeyedRow struct {
 	ReadyQueues, PostponedKeys []int64
 }
 
-// completeKeyed applies completions without a result payload to keyed messages. If
-// they have only ordering keys, it takes one round trip. Such a transaction locks no group, so a
-// second one promotes the successors that are members.
+// completeKeyed applies completions without a result payload to keyed messages. If they have only
+// ordering keys, it takes one round trip. Such a transaction locks no group, so if a key's next
+// message belongs to a group, a second transaction makes that message the key's head.
 func (s *Store) completeKeyed(ctx context.Context, items []storage.Settlement, wait storage.LockWait, out *storage.SettleResult) error {
 	var postponed []int64
 	refs := settledRefs(items)
 	claims, read := completeReader(items, out)
 	args := completeKeyedArgs{heldArgs: claims, Reports: slices.ContainsFunc(refs, isCounted)}
+
 	t, err := s.change(ctx, "settle", func(t *transaction) []step {
 		complete := s.sql.CompleteKeyed.each(args, nil, func(row *completeKeyedRow) error {
 			t.ready = row.ReadyQueues
@@ -50,6 +51,8 @@ func (s *Store) completeKeyed(ctx context.Context, items []storage.Settlement, w
 	if len(postponed) == 0 {
 		return nil
 	}
+
+	// The completions are committed, so a failure from here on does not fail the call.
 	repaired, _, err := s.repairOrderingKeys(ctx, postponed)
 	if err != nil {
 		s.log.DebugContext(ctx, "cannot promote members of groups; the key sweep will retry", "error", err)
@@ -66,6 +69,7 @@ func completeReader(items []storage.Settlement, out *storage.SettleResult) (held
 	return args, func(row *completeRow) error {
 		clear(out.Items)
 		out.Now = row.Now
+
 		done := completedAt(row.SettleTime)
 		if row.Count == len(sent) {
 			for _, k := range sent {
@@ -73,6 +77,7 @@ func completeReader(items []storage.Settlement, out *storage.SettleResult) (held
 			}
 			return nil
 		}
+
 		at := make(map[int64]int, len(sent))
 		for _, k := range sent {
 			at[items[k].Ref.Position] = k
@@ -95,6 +100,7 @@ func distinctClaims(items []storage.Settlement) (args heldArgs, indexes []int) {
 			seen = make(map[int64]bool, len(items))
 		}
 	}
+
 	args = newHeldArgs(len(items))
 	indexes = make([]int, 0, len(items))
 	for k := range items {

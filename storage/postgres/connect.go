@@ -50,6 +50,7 @@ func (s *Store) openPool(ctx context.Context, t target, current *core.Reloader[t
 		t.config.MaxConns = int32(maxConns)
 	}
 	t.config.PingTimeout = time.Second
+
 	t.config.BeforeConnect = func(_ context.Context, c *pgx.ConnConfig) error {
 		*c = *current.Get().connConfig()
 		s.configure(c, t.pooler)
@@ -57,6 +58,7 @@ func (s *Store) openPool(ctx context.Context, t target, current *core.Reloader[t
 	}
 	t.config.AfterConnect = registerTypes
 	t.config.BeforeClose = s.beforeClose
+
 	s.conns = core.NewAcquirer(core.Pool[*pgxpool.Conn]{Get: s.getConn, Size: s.poolSize, Refused: connectionLimit}, s.log)
 	s.pool, err = pgxpool.NewWithConfig(ctx, t.config)
 	return err
@@ -75,6 +77,7 @@ func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
 		c.DefaultQueryExecMode = pgx.QueryExecModeCacheStatement
 		c.BuildContextWatcherHandler = cancelOnContext
 	}
+
 	dial := &dialer{dial: c.DialFunc}
 	c.DialFunc = dial.dialContext
 	c.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
@@ -82,6 +85,7 @@ func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
 		if err := refuseUnverifiedEngine(ctx, conn); err != nil {
 			return err
 		}
+
 		ctx, cancel := context.WithTimeout(ctx, c.ConnectTimeout)
 		defer cancel()
 		direct, err := isDirect(ctx, conn)
@@ -92,10 +96,12 @@ func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
 		case err != nil:
 			return err
 		}
+
 		dial.direct.Store(direct)
 		if !direct {
 			s.proxied.Store(true)
 		}
+
 		switch {
 		case !stateful:
 			return nil
@@ -131,6 +137,7 @@ func (d *dialer) dialContext(ctx context.Context, network, address string) (net.
 		// A cancel request can crash PgBouncer 1.18 ("bad client state").
 		return nil, errNoCancel
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, cancelTimeout)
 	defer cancel()
 	socket, err := d.dial(ctx, network, address)
@@ -160,6 +167,7 @@ func (s *Store) getConn(ctx context.Context) (*pgxpool.Conn, error) {
 			return conn, err
 		}
 	}
+
 	// If a pooler has no free database session, it makes a new connection wait instead of refusing
 	// it. Meanwhile, one of the store's open connections may become idle, so restart Acquire every
 	// poolerWait. pgxpool continues the abandoned connection attempt in the background.

@@ -63,6 +63,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int64, o storage.CountOp
 	if o.Completed {
 		args.CompletedLimit = limit
 	}
+
 	err := c.read(ctx, s.sql.CountQueue.optional(args, &queue, &found), s.sql.CountLive.one(countPageArgs{queueID, limit}, &first.Live))
 	if err != nil {
 		return storage.QueueStats{}, err
@@ -70,6 +71,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int64, o storage.CountOp
 	if !found {
 		return storage.QueueStats{}, fmt.Errorf("postgres: queue stats: %w", storage.ErrQueueNotFound)
 	}
+
 	first.Completed = finishedPage(queue.Completed, 0)
 	first.Dead = finishedPage(0, queue.Dead)
 	st, err := core.Count(ctx, c, &first, limit)
@@ -80,6 +82,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int64, o storage.CountOp
 		err = c.read(ctx, sample)
 		st.OldestBehind = core.OldestBehind(keys, queue.Now)
 	}
+
 	st.Incoming = queue.Incoming
 	st.OldestIncoming = queue.OldestIncoming
 	st.AsOf = queue.Now
@@ -156,6 +159,7 @@ func (c counter) Sample(ctx context.Context, table core.Part, ids [][]int64) ([]
 			args.IDs = append(args.IDs, id)
 		}
 	}
+
 	found := make([]core.Tally, len(ids))
 	live := func(r *countSampleRow) error {
 		found[r.List] = r.Tally
@@ -165,6 +169,7 @@ func (c counter) Sample(ctx context.Context, table core.Part, ids [][]int64) ([]
 		found[r.List] = core.Tally{Completed: r.Completed, Dead: r.Dead}
 		return nil
 	}
+
 	var sample step
 	switch table {
 	case core.PartCompleted:

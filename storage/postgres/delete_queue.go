@@ -50,6 +50,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (stora
 	if err != nil {
 		return storage.Queue{}, err
 	}
+
 	var row queueDeleteRow
 	err = s.write(
 		ctx, "delete queue",
@@ -76,6 +77,7 @@ func (s *Store) ClearDeleted(ctx context.Context, limit int) (bool, error) {
 	if err := s.read(ctx, op, s.sql.TombstoneList.all(limitArgs{Limit: core.TombstonePage}, &page)); err != nil {
 		return false, err
 	}
+
 	return s.clearing.ClearDeleted(page, func(id int64) (found bool, err error) {
 		s.forgetQueue(id)
 		var row queueClearRow

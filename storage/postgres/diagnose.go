@@ -22,6 +22,7 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim,
 	if durable {
 		steps = append(steps, s.sql.AwaitStandby.exec(none{}))
 	}
+
 	err := s.read(ctx, "diagnose claims", steps...)
 	return out, now, err
 }
@@ -69,6 +70,7 @@ func (r *factsRow) facts(ref storage.Ref) core.Facts {
 		SettleTime:    r.HistorySettleTime,
 		AvailableTime: r.HistoryAvailableTime,
 	}}
+
 	switch {
 	case r.TokenMatches.Valid:
 		f.State = r.State
@@ -104,6 +106,7 @@ func (r *factsRow) facts(ref storage.Ref) core.Facts {
 	default:
 		f.Found = false
 	}
+
 	if f.Found && !f.SameMessage(ref, r.CreateTime) {
 		return core.Facts{}
 	}

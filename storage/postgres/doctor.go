@@ -19,10 +19,12 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		return nil, err
 	}
 	defer func() { _ = s.Close() }()
+
 	d := &doctor.Database{
 		Query: s.query, Schema: s.expected, FinishFilter: "AND finish_time > '-infinity'", IncomingSeq: "seq",
 		UnixTime: "extract(epoch FROM now())::bigint", Age: "extract(epoch FROM now() - %s)", Seconds: "(%s_us / 1000000)",
 	}
+
 	var faults doctor.Startup
 	return doctor.Run(ctx, []doctor.Check{
 		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
@@ -66,6 +68,7 @@ func (s *Store) startupFaults(ctx context.Context) (faults doctor.Startup, err e
 	for _, r := range rows {
 		faults.Add(r[0], r[1], r[2], r[3])
 	}
+
 	err = s.checkCitus(ctx, &faults)
 	return faults, err
 }

@@ -58,10 +58,12 @@ func (s keyDriver) Woken(ctx context.Context, limit int) (core.WokenKeys, error)
 	if s.allWakes {
 		args.From = time.Unix(0, 0)
 	}
+
 	var rows []wokenRow
 	if err := s.read(ctx, "sweep keys", s.sql.KeysWoken.all(args, &rows)); err != nil {
 		return core.WokenKeys{}, err
 	}
+
 	out := core.WokenKeys{Now: rows[0].Now, First: rows[0].WakeTime, Next: rows[0].NextWake, HasChangedQueue: rows[0].HasChangedQueue}
 	*s.batchWoken = !rows[0].BatchWake.IsZero()
 	s.firstWake.Store(core.Earlier(core.Earlier(out.First, rows[0].BatchWake), out.Now.Add(-wakeMargin)).UnixMicro())
@@ -136,6 +138,7 @@ func (s keyDriver) Repair(ctx context.Context, ids []int64) (core.RepairedKeys, 
 	if len(groups) == 0 {
 		return out, nil
 	}
+
 	res, _, err := s.repairGroups(ctx, groups, groupCheck{})
 	out.Locked += res.Locked
 	out.Ready = core.Union(out.Ready, res.Ready...)
@@ -158,6 +161,7 @@ func (s *Store) repairOrderingKeys(ctx context.Context, ids []int64) (out core.R
 			}
 			return []step{t.resumeReplacements(), t.promote(), s.sql.KeysNextWake.one(none{}, &out.NextWake), t.finish()}
 		}
+
 		return append(
 			setLockTimeout(sweepLockTimeout),
 			s.sql.TryLockKeysByID.one(keyIDsArgs{KeyIDs: ids}, &row),
@@ -167,6 +171,7 @@ func (s *Store) repairOrderingKeys(ctx context.Context, ids []int64) (out core.R
 	if err != nil {
 		return core.RepairedKeys{}, row.Groups, err
 	}
+
 	out.Ready = t.ready
 	out.More = t.more
 	out.NextWake = core.Earlier(out.NextWake, t.nextWake)

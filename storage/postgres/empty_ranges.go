@@ -135,6 +135,7 @@ func (s *emptyRanges) reset() {
 func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	from := successor(last)
 	var out []indexRange
 	for _, e := range s.empty {
@@ -146,6 +147,7 @@ func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 		}
 		from = e.to
 	}
+
 	to := maxRef
 	if s.width > 0 && from.Position < math.MaxInt64-s.width {
 		to = storage.Ref{QueueID: from.QueueID, Position: from.Position + s.width}
@@ -172,6 +174,7 @@ func (s *emptyRanges) recordTimeout() {
 func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.samplePosition(now, newest)
 	switch {
 	case s.width > maxChunk:
@@ -179,12 +182,14 @@ func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64
 	case took < chunkTime:
 		s.width *= 4
 	}
+
 	if rows == nil {
 		return
 	}
 	for _, r := range rows {
 		s.queues[r.QueueID] = struct{}{}
 	}
+
 	for _, p := range parts {
 		from := p.from
 		for len(rows) > 0 && p.has(rows[0]) {
@@ -197,6 +202,7 @@ func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64
 		}
 		s.addGap(now, from, p.to)
 	}
+
 	s.compact()
 }
 
@@ -207,6 +213,7 @@ func (s *emptyRanges) samplePosition(now time.Time, newest int64) {
 		s.stable = s.samples[0].newest
 		s.samples = s.samples[1:]
 	}
+
 	s.newest = max(s.newest, newest)
 	n := len(s.samples) - 1
 	if n < 0 || now.Sub(s.samples[n].from) >= sampleInterval {
@@ -225,6 +232,7 @@ func (s *emptyRanges) addGap(now time.Time, from, to storage.Ref) {
 		s.add(now, from, to.Position)
 		return
 	}
+
 	s.add(now, from, math.MaxInt64)
 	for id := range s.queues {
 		if id > from.QueueID && id < to.QueueID {
@@ -263,6 +271,7 @@ func (s *emptyRanges) compact() {
 			out[n].seen = e.seen
 		}
 	}
+
 	for len(out) > maxRanges {
 		narrow := 0
 		for i := range out {
@@ -280,6 +289,7 @@ func (s *emptyRanges) compact() {
 func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var next *emptyRange
 	for i := range s.empty {
 		e := &s.empty[i]
@@ -294,6 +304,7 @@ func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 	if next == nil || (next.done == next.from && now.Sub(next.seen) < recheckInterval) {
 		return indexRange{}, false
 	}
+
 	if next.done == next.from {
 		next.begun = now
 		next.took = 0
@@ -309,12 +320,14 @@ func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 func (s *emptyRanges) recordRecheck(chunk indexRange, rows []storage.Ref, full bool, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch {
 	case took < chunkTime/2:
 		s.chunk = min(2*s.chunk, maxChunk)
 	case took > 2*chunkTime:
 		s.chunk = max(s.chunk/2, minChunk)
 	}
+
 	done := chunk.to
 	if full && len(rows) > 0 {
 		done = successor(rows[len(rows)-1])
@@ -332,6 +345,7 @@ func (s *emptyRanges) recordRecheck(chunk indexRange, rows []storage.Ref, full b
 			}
 		}
 	}
+
 	s.split(rows)
 }
 
@@ -341,6 +355,7 @@ func (s *emptyRanges) split(rows []storage.Ref) {
 		if i < 0 {
 			continue
 		}
+
 		var parts []emptyRange
 		for _, p := range []indexRange{{s.empty[i].from, r}, {successor(r), s.empty[i].to}} {
 			e := s.empty[i]

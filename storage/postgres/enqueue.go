@@ -88,6 +88,7 @@ func newEnqueueArgs(messages []storage.NewMessage) enqueueArgs {
 		Metadata:       []*string{},
 		Flows:          []*string{},
 	}
+
 	a.QueueIDs, a.QueueIndexes = distinctQueues(messages)
 	for i := range messages {
 		m := &messages[i]
@@ -106,6 +107,7 @@ func newEnqueueArgs(messages []storage.NewMessage) enqueueArgs {
 		a.Metadata = setText(a.Metadata, i, n, encoded.Metadata)
 		a.Flows = setText(a.Flows, i, n, encoded.Flow)
 	}
+
 	a.ContentTypes = omitZeros(a.ContentTypes)
 	a.Priorities = omitZeros(a.Priorities)
 	a.DelaysUS = omitZeros(a.DelaysUS)
@@ -140,6 +142,7 @@ func distinctQueues(messages []storage.NewMessage) (queues []int64, indexes []in
 			at = len(queues)
 			queues = append(queues, id)
 		}
+
 		if at > 0 && indexes == nil {
 			indexes = slices.Repeat([]int32{1}, len(messages)) // all earlier messages belong to the first queue
 		}
@@ -189,6 +192,7 @@ func (t *transaction) insert(messages []storage.NewMessage, ordering namedKeys, 
 	if len(t.cancelled) > 0 {
 		insert = insert.andThen(func() []step { return t.cancelInherited(messages, *rows) })
 	}
+
 	return append([]step{t.blockQueueDeletion(args.QueueIDs), insert}, t.replaceOlder(messages, reserved.Positions, nil)...)
 }
 
@@ -197,6 +201,7 @@ func (s *Store) insertStep(messages []storage.NewMessage, args enqueueIdempotent
 	if len(ordering) == 0 && !changesCounts(messages) {
 		return s.sql.EnqueueIdempotent.all(args, rows)
 	}
+
 	indexes, behind := ordering.indexes(messages)
 	offsets := make([]int16, len(messages))
 	for i := range messages {
@@ -228,12 +233,14 @@ func (t *transaction) report(messages []storage.NewMessage, items []storage.Enqu
 	if len(t.refused)+len(t.replacers)+len(t.cancelled) == 0 {
 		return
 	}
+
 	for i := range items {
 		item := &items[i]
 		if len(t.refused) > 0 {
 			*item = storage.Enqueued{Status: t.refused[item.Ref.Position]}
 			continue
 		}
+
 		if item.Status != storage.EnqueueInserted {
 			continue
 		}
@@ -255,17 +262,20 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		now, err := s.Now(ctx)
 		return storage.EnqueueResult{Now: now}, err
 	}
+
 	if p.FindLocked && p.LockWait > 0 {
 		if out, found := s.findLocked(ctx, p.Messages); found {
 			return out, nil
 		}
 	}
+
 	for i := range p.Messages {
 		// A replacement needs its position before the insert has returned, as an idempotency key does.
 		if m := &p.Messages[i]; m.IdempotencyKey != "" || m.Replaces() {
 			return s.enqueueIdempotent(ctx, p)
 		}
 	}
+
 	rows := make([]insertedRow, 0, len(p.Messages))
 	keys := orderingKeys(p.Messages)
 	counted := changesCounts(p.Messages)
@@ -283,6 +293,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	if err != nil {
 		return storage.EnqueueResult{}, mapMissingQueue("enqueue", err)
 	}
+
 	return t.insertedResult(p.Messages, rows)
 }
 
@@ -307,6 +318,7 @@ func (t *transaction) insertedResult(messages []storage.NewMessage, rows []inser
 	if len(rows) != len(messages) {
 		return out, fmt.Errorf("postgres: enqueue: the database returned %d rows, expected %d", len(rows), len(messages))
 	}
+
 	sortInserted(rows)
 	for i, row := range rows {
 		out.Items[i] = storage.Enqueued{
@@ -317,6 +329,7 @@ func (t *transaction) insertedResult(messages []storage.NewMessage, rows []inser
 		}
 		out.Now = row.CreateTime
 	}
+
 	t.report(messages, out.Items)
 	return out, nil
 }

@@ -56,6 +56,7 @@ func retryWithKeys(ctx context.Context, op string, ordered bool, wait storage.Lo
 		}
 		return fmt.Errorf("postgres: %s: %w: an idempotency key was deleted concurrently on every attempt", op, storage.ErrLostRace)
 	}
+
 	if ordered {
 		return core.RetryLocked(ctx, cmp.Or(wait, core.LockTimeout), try)
 	}
@@ -75,6 +76,7 @@ func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessa
 			distinct[key] = struct{}{}
 		}
 	}
+
 	keys := newReserveArgs(messages)
 	reserve := []step{
 		s.sql.EnqueueNewKeys.exec(newKeysArgs{reserveArgs: keys, KeyCount: int64(len(distinct))}),
@@ -83,6 +85,7 @@ func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessa
 	if len(ordering) > 0 {
 		reserve = withBriefLockTimeout(wait, reserve)
 	}
+
 	rows := make([]insertedRow, 0, len(messages))
 	t, err := s.change(ctx, "enqueue", func(t *transaction) []step {
 		insert := t.insert(messages, ordering, reservedArgs{IdempotencyKeys: keys.Keys}, &rows)
@@ -119,6 +122,7 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 	reserved := s.reserve(messages)
 	first := append(s.beginWithKeys(ordering, wait), reserved.steps(wait, len(ordering) > 0)...)
 	first = append(first, s.sql.Now.one(none{}, &now))
+
 	t, err := s.change(ctx, "enqueue", func(t *transaction) []step {
 		return append(slices.Clip(first), after(func() []step {
 			plan = planIdempotent(messages, reserved, now)
@@ -138,10 +142,12 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 	if again {
 		return storage.EnqueueResult{}, true, nil
 	}
+
 	out = storage.EnqueueResult{Items: plan.Items, Now: now}
 	if plan.Reused {
 		return out, false, nil
 	}
+
 	ready := make(map[int64]time.Time, len(rows))
 	for _, row := range rows {
 		ready[row.Position] = row.ReadyTime
@@ -153,6 +159,7 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 		}
 		out.Items[i].ReadyTime = at
 	}
+
 	t.report(messages, out.Items)
 	return out, false, nil
 }
@@ -175,7 +182,7 @@ type idempotencyKeysArgs struct {
 type reserveArgs struct {
 	idempotencyKeysArgs
 	Hashes  [][]byte
-	Offsets []int16 // see positionOffset
+	Offsets []int16 // what each message adds to its value of the position sequence
 }
 
 type newKeysArgs struct {
@@ -190,6 +197,7 @@ func newReserveArgs(messages []storage.NewMessage) reserveArgs {
 		Hashes:              make([][]byte, n),
 		Offsets:             make([]int16, n),
 	}
+
 	for i := range messages {
 		m := &messages[i]
 		a.QueueIDs[i] = m.QueueID
@@ -242,6 +250,7 @@ func (s *Store) reserve(messages []storage.NewMessage) *reservation {
 	if !slices.ContainsFunc(args.Keys, func(key string) bool { return key != "" }) {
 		return t
 	}
+
 	reset := func() { t.records = make(map[core.Key]core.KeyOwner) }
 	read := s.sql.EnqueueKeysRead.each(args.idempotencyKeysArgs, reset, func(row *keyOwnerRow) error {
 		t.records[core.Key{QueueID: row.QueueID, Name: row.Key}] = core.KeyOwner{
@@ -273,6 +282,7 @@ func (t *transaction) insertPlanned(messages []storage.NewMessage, plan *idempot
 	if len(plan.New) == 0 {
 		return nil
 	}
+
 	steps := t.reassignKeys(plan)
 	insert := make([]storage.NewMessage, 0, len(plan.New))
 	at := make([]int64, 0, len(plan.New))
@@ -282,6 +292,7 @@ func (t *transaction) insertPlanned(messages []storage.NewMessage, plan *idempot
 		at = append(at, reserved.positions[i])
 		named = append(named, reserved.keys[i])
 	}
+
 	args := reservedArgs{Positions: at, IdempotencyKeys: named, CreateTime: &plan.now}
 	return append(steps, t.insert(insert, ordering, args, rows)...)
 }
@@ -291,7 +302,7 @@ func (t *transaction) insertPlanned(messages []storage.NewMessage, plan *idempot
 type idempotencyPlan struct {
 	core.EnqueuePlan
 	now      time.Time // the create time of the new messages
-	again    bool
+	again    bool      // an idempotency key was deleted concurrently, so the transaction must run again
 	reassign reassignArgs
 }
 
@@ -308,6 +319,7 @@ func planIdempotent(messages []storage.NewMessage, reserved *reservation, now ti
 		if reserved.allNew {
 			return core.KeyOwner{}
 		}
+
 		owner, found := reserved.records[k]
 		switch {
 		case !found:
@@ -322,6 +334,7 @@ func planIdempotent(messages []storage.NewMessage, reserved *reservation, now ti
 		}
 		return owner
 	})
+
 	if !p.Reused {
 		for _, i := range p.New {
 			p.Inserted(i, storage.Ref{QueueID: messages[i].QueueID, Position: reserved.positions[i], Created: now.UnixMicro()}, time.Time{})

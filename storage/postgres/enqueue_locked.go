@@ -30,6 +30,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 		Name     string `json:"name"`
 		Ordering bool   `json:"ordering"`
 	}
+
 	var names []name
 	at := map[name]int{}
 	users := [][]int{} // for each key, the indexes of the messages that use it
@@ -44,6 +45,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 		}
 		users[k] = append(users[k], i)
 	}
+
 	for i := range messages {
 		m := &messages[i]
 		if m.IdempotencyKey != "" {
@@ -59,10 +61,12 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 	if len(names) == 0 {
 		return out, false
 	}
+
 	raw, err := json.Marshal(names)
 	if err != nil {
 		return out, false
 	}
+
 	var locked string
 	steps := append(setLockTimeout(probeTimeout),
 		step{sql: setNames, args: []any{string(raw)}},
@@ -74,6 +78,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 	if err != nil {
 		return out, false
 	}
+
 	out.Items = make([]storage.Enqueued, len(messages))
 	for ord := range strings.SplitSeq(locked, ",") {
 		k, err := strconv.Atoi(ord)

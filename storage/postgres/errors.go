@@ -64,6 +64,7 @@ func rolledBack(err error) bool {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.SeverityUnlocalized == "PANIC" {
 		return false
 	}
+
 	switch c := code(err); {
 	case c == "":
 		return pgconn.SafeToRetry(err)
@@ -112,12 +113,14 @@ func classify(op string, err error, write bool) error {
 		// Drop the driver's wrapper, whose text contains the user and database names.
 		return fmt.Errorf("postgres: %s: %w", op, refusal)
 	}
+
 	wrap := func(sentinel error) error {
 		return fmt.Errorf("postgres: %s: %w: %w", op, sentinel, redact(err))
 	}
 	if core.IsClassified(err) {
 		return fmt.Errorf("postgres: %s: %w", op, err)
 	}
+
 	_, connecting := errors.AsType[*connectError](err)
 	switch {
 	case connectionLimit(err) && (connecting || !write):
@@ -127,6 +130,7 @@ func classify(op string, err error, write bool) error {
 	case connecting:
 		return wrap(storage.ErrUnavailable)
 	}
+
 	c := code(err)
 	if c == "" || !rolledBack(err) {
 		// The connection broke or the context ended. Only a write can have an unknown outcome.
@@ -138,6 +142,7 @@ func classify(op string, err error, write bool) error {
 	if retryable(err) {
 		return wrap(storage.ErrLostRace)
 	}
+
 	switch c {
 	case codeInsufficientPrivilege:
 		return fmt.Errorf("postgres: %s: %w", op, redact(err))
@@ -167,6 +172,7 @@ func redact(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return context.Canceled
 	}
+
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		if pg.Code == codeDiskFull {
 			return core.DiskFull(&databaseError{pg: pg})
@@ -176,6 +182,7 @@ func redact(err error) error {
 		}
 		return &databaseError{pg: pg}
 	}
+
 	if connecting {
 		return connectCause(err)
 	}

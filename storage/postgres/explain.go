@@ -24,6 +24,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	if !found {
 		return storage.Explanation{}, fmt.Errorf("postgres: explain: %w", storage.ErrMessageNotFound)
 	}
+
 	live := row.State != nil
 	out := storage.Explanation{
 		Message:         m,
@@ -35,6 +36,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		Parked:          row.Stage == stageParked || row.Stage == stageWaiting,
 		Ahead:           row.Ahead,
 	}
+
 	switch {
 	case row.HeadPosition != 0:
 		out.Head = storage.Ref{QueueID: ref.QueueID, Position: row.HeadPosition, Created: row.HeadCreateTime.UnixMicro()}
@@ -43,6 +45,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		out.Head = storage.Ref{QueueID: ref.QueueID, Position: row.BlockedBy, Created: row.HeadCreateTime.UnixMicro()}
 		out.HeadState = storage.StateDead
 	}
+
 	out.InFlightLimit, out.RateLimit = row.limitsReached()
 	if out.Ahead > core.MaxAhead {
 		out.Ahead = -1

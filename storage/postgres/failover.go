@@ -60,6 +60,7 @@ func (s *Store) beforeClose(conn *pgx.Conn) {
 		return
 	}
 	s.reconnect()
+
 	// Close the socket after one second. Otherwise pgx waits up to 15 s for the server to close the
 	// socket, and the connection counts toward the pool's size limit during that time.
 	socket := conn.PgConn().Conn()

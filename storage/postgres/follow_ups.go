@@ -21,7 +21,7 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 
 type followUpsArgs struct {
 	refArgs
-	FollowUps []int64 // see fromFollowUps
+	FollowUps []int64 // the queue id, position and create time of each follow-up
 }
 
 // completeOnce completes a message and enqueues its follow-up messages in one transaction (S10).
@@ -39,22 +39,26 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 	)
 	out.Items = make([]storage.Settled, 1)
 	settled := &out.Items[0]
+
 	if !promotes {
 		first = setLockTimeout(wait)
 	}
 	first = append(first, reserved.steps(wait, promotes)...)
 	first = append(first, settleStep(&s.sql.Settle, []storage.Settlement{*it}, &out))
+
 	t, err := s.change(ctx, "settle", func(t *transaction) []step {
 		return append(slices.Clip(first), after(func() []step {
 			again = false
 			if settled.Status != storage.ItemApplied {
 				return rollback()
 			}
+
 			plan = planIdempotent(it.FollowUps, reserved, settled.SettleTime)
 			again = plan.again
 			if again || plan.Reused {
 				return rollback()
 			}
+
 			steps := append(t.insertPlanned(it.FollowUps, &plan, reserved, ordering, &rows), s.recordFollowUps(it.Ref, plan.Items))
 			if promotes {
 				steps = append(steps, t.promote())
@@ -68,11 +72,13 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 	if again || settled.Status != storage.ItemApplied {
 		return out, again, nil
 	}
+
 	t.report(it.FollowUps, plan.Items)
 	followUpQueues := core.AddFollowUps(settled, plan.Items)
 	if settled.Status != storage.ItemApplied {
 		return out, false, nil
 	}
+
 	if len(rows) != len(plan.New) {
 		return out, false, fmt.Errorf("postgres: settle: inserted %d rows for %d follow-ups", len(rows), len(plan.New))
 	}
@@ -104,6 +110,7 @@ func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storag
 	case len(followUps) == 0:
 		return []step{lockRefs(&s.sql.LockKeys, []storage.Ref{ref}, wait)}
 	}
+
 	keys := followUps.args()
 	return append(
 		append(s.blockKeyDeletionOnRetry(wait), setLockTimeout(wait)...),

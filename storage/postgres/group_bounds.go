@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// maxWaitingCursors is the number of priorities for which a group remembers where its line starts.
+// maxWaitingCursors is the number of priorities for which a group remembers where its waiting
+// members start.
 const maxWaitingCursors = 8
 
 // groupBounds says where the scans of a group's members start, so that they skip the index entries
@@ -33,6 +34,7 @@ func (b *groupBounds) lower(since time.Time) (changed bool) {
 		b.deferred = since
 		changed = true
 	}
+
 	for i, c := range b.waiting {
 		skipsTies := since.Equal(c.ReadyTime) && c.Position != 0
 		if since.Before(c.ReadyTime) || skipsTies {
@@ -61,10 +63,12 @@ func (b *groupBounds) advance(g *group) {
 	case g.Limit.MaxClaimsPerSecond > 0 && len(g.Waiting) > 0:
 		b.unclaimed = g.Waiting[0].ID // there is no unclaimed member, so any bound holds
 	}
+
 	b.deferred = g.Now
 	if len(g.Deferred) > 0 {
 		b.deferred = core.Earlier(g.Now, g.Deferred[0].ReadyTime)
 	}
+
 	var cursors []storage.ScanCursor
 	add := func(c storage.ScanCursor) {
 		known := slices.ContainsFunc(cursors, func(o storage.ScanCursor) bool { return o.Priority == c.Priority })
@@ -94,11 +98,13 @@ func encodeCursors(cursors []storage.ScanCursor) string {
 	if len(cursors) == 0 {
 		return ""
 	}
+
 	g := segmentsOf(cursors)
 	stored := make([]storedSegment, len(g.Highest))
 	for i := range stored {
 		stored[i] = storedSegment{Highest: g.Highest[i], Lowest: g.Lowest[i], ReadyTime: g.FromTimes[i].UTC(), Position: g.FromPositions[i]}
 	}
+
 	data, _ := json.Marshal(stored) // fails only for a year after 9999, and "" is no bound
 	return string(data)
 }

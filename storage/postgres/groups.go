@@ -144,6 +144,7 @@ func (t *transaction) readChangedGroups(into *[]*group) []step {
 	if len(t.groups) == 0 {
 		return nil
 	}
+
 	keys := t.groups.Keys()
 	args := t.readArgs(keys)
 	sufficient := true
@@ -153,6 +154,7 @@ func (t *transaction) readChangedGroups(into *[]*group) []step {
 		sufficient = sufficient && !missed && row.Rate == 0 && g.ReadyWanted() == 0
 		return nil
 	})
+
 	return []step{read.andThen(func() []step {
 		if sufficient {
 			return nil
@@ -192,6 +194,7 @@ func (t *transaction) collect(key core.Key, row *groupRow, groups *[]*group) *gr
 		g.lowered = added && g.bounds.lower(since)
 		*groups = append(*groups, g)
 	}
+
 	g := (*groups)[len(*groups)-1]
 	if row.Position != 0 {
 		g.add(row)
@@ -246,7 +249,7 @@ type groupStoreArgs struct {
 // addIfChanged updates the bounds of g, and adds g if its row in ordering_key must be written.
 func (a *groupStoreArgs) addIfChanged(g *group, plan *core.GroupPlan) {
 	state := plan.State
-	state.Admitted = g.Stored.Admitted // the row does not hold it
+	state.Admitted = g.Stored.Admitted // ignore the count, which is stored in group_count
 	changed := !state.Equal(g.Stored) || slices.ContainsFunc(plan.Moves, func(m core.Move) bool { return advancesBound(m.ID) })
 	if changed {
 		g.bounds.advance(g)
@@ -257,6 +260,7 @@ func (a *groupStoreArgs) addIfChanged(g *group, plan *core.GroupPlan) {
 	if !changed && !g.lowered {
 		return
 	}
+
 	a.KeyIDs = append(a.KeyIDs, g.keyID)
 	a.Tokens = append(a.Tokens, state.Tokens)
 	a.Unclaimed = append(a.Unclaimed, state.Unclaimed)
@@ -293,12 +297,14 @@ func (t *transaction) admit(groups []*group) (steps []step) {
 		more = more || plan.More
 		t.nextWake = core.Earlier(t.nextWake, plan.State.WakeTime)
 	}
+
 	if len(states.KeyIDs) > 0 {
 		steps = append(steps, t.sql.GroupStore.exec(states))
 	}
 	if len(counts.KeyIDs) > 0 {
 		steps = append(steps, t.sql.GroupCount.exec(counts))
 	}
+
 	if len(moves.KeyIDs) == 0 {
 		return steps
 	}
@@ -329,10 +335,12 @@ func (s *Store) outdatedGroups(ctx context.Context, ids []int64, check groupChec
 		if err := s.read(ctx, "sweep keys", s.sql.GroupNames.all(keyIDsArgs{KeyIDs: batch}, &keys)); err != nil {
 			return nil, err
 		}
+
 		unchanged := transaction{Store: s}
 		if err := s.read(ctx, "sweep keys", unchanged.readGroups(keys, check.recount, &groups)); err != nil {
 			return nil, err
 		}
+
 		for _, g := range groups {
 			miscounted := g.storedCount != g.Stored.Admitted
 			if miscounted || g.Outdated() || check.removes(g) {
@@ -365,12 +373,14 @@ func (s *Store) repairGroups(ctx context.Context, ids []int64, check groupCheck)
 			}
 			return append(t.admit(kept), s.sql.GroupRemove.exec(keyIDsArgs{KeyIDs: idle}))
 		}
+
 		read := func() []step { return []step{t.readGroups(keys, check.recount, &groups).andThen(apply)} }
 		return []step{s.sql.GroupTryLock.all(keyIDsArgs{KeyIDs: ids}, &keys).andThen(read)}
 	})
 	if err != nil {
 		return out, 0, err
 	}
+
 	return core.RepairedKeys{Locked: len(keys), Ready: t.ready, More: t.more, NextWake: t.nextWake}, len(idle), nil
 }
 

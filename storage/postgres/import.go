@@ -16,10 +16,12 @@ func (s *Store) Import(ctx context.Context, p storage.ImportParams) (storage.Enq
 	var plan idempotencyPlan
 	messages := core.ToInsert(p.Messages)
 	ordering := orderingKeys(messages)
+
 	err := retryWithKeys(ctx, "import", len(ordering) > 0, 0, func(wait storage.LockWait) (again bool, err error) {
 		var now time.Time
 		reserved := s.reserve(messages)
 		first := slices.Concat(s.beginWithKeys(ordering, wait), reserved.steps(wait, len(ordering) > 0), []step{s.sql.Now.one(none{}, &now)})
+
 		_, err = s.change(ctx, "import", func(t *transaction) []step {
 			return append(slices.Clip(first), after(func() []step {
 				plan = planIdempotent(messages, reserved, now)
@@ -29,6 +31,7 @@ func (s *Store) Import(ctx context.Context, p storage.ImportParams) (storage.Enq
 				if len(plan.New) == 0 {
 					return s.confirmDuplicates()
 				}
+
 				steps := t.insertPlanned(messages, &plan, reserved, ordering, new([]insertedRow))
 				steps = append(steps, s.restoreSteps(p.Messages, &plan)...)
 				if len(ordering) > 0 {
@@ -42,6 +45,7 @@ func (s *Store) Import(ctx context.Context, p storage.ImportParams) (storage.Enq
 	if err != nil {
 		return storage.EnqueueResult{}, mapMissingQueue("import", err)
 	}
+
 	return storage.EnqueueResult{Items: plan.Items, Now: plan.now}, nil
 }
 
@@ -60,6 +64,7 @@ func (s *Store) restoreSteps(imported []storage.Imported, plan *idempotencyPlan)
 			finish.add(position, m, slices.Contains(blockers, i))
 		}
 	}
+
 	if len(past.Positions) > 0 {
 		steps = append(steps, s.sql.ImportPast.exec(past))
 	}

@@ -25,6 +25,7 @@ func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (row
 		}
 		return nil
 	}
+
 	switch {
 	case len(f.Keys) > 0:
 		list = s.sql.IncomingByKey.each(incomingByKeyArgs{
@@ -43,6 +44,7 @@ func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (row
 			return add(&row.incomingRow)
 		})
 	}
+
 	if err := s.read(ctx, "list incoming", list); err != nil {
 		s.incomingCursor.reset()
 		return nil, err
@@ -50,6 +52,7 @@ func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (row
 	if next != "" {
 		s.incomingCursor.set(next)
 	}
+
 	slices.SortFunc(rows, func(a, b storage.Incoming) int { return cmp.Compare(a.Seq, b.Seq) })
 	return rows, nil
 }

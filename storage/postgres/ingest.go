@@ -115,6 +115,7 @@ func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incomin
 	if missing {
 		steps = append(steps, s.sql.QueueLock.exec(none{}))
 	}
+
 	args := refuseArgs{rowIDsArgs: incomingIDs(rows), Reason: reason, IfMissing: missing}
 	steps = append(steps, s.sql.IncomingRefuse.one(args, &n))
 	if err := s.write(ctx, "ingest: refuse", steps...); err != nil {
@@ -142,6 +143,7 @@ func (s ingestDriver) discard(ctx context.Context, rows []storage.Incoming) (int
 			members[r.Seq] = r
 		}
 	}
+
 	_, err := s.change(ctx, "resolve incoming", func(t *transaction) []step {
 		remove := s.sql.IncomingDiscard.all(incomingIDs(rows), &deleted).onScanned(func() {
 			for _, seq := range deleted {
@@ -163,6 +165,7 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 	if !errors.Is(err, storage.ErrLocked) {
 		return out, err
 	}
+
 	var keys []core.Key
 	for _, r := range rows {
 		keys = append(keys, lockedBy(r)...)
@@ -174,6 +177,7 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 	if len(out.Locked) == 0 {
 		return out, err
 	}
+
 	var free []storage.Incoming
 	for _, r := range rows {
 		switch {
@@ -188,6 +192,7 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 		out.Left = true
 		return out, nil
 	}
+
 	out.IngestResult, err = s.move(ctx, free)
 	out.Left = true
 	return out, err
@@ -220,6 +225,7 @@ func (s ingestDriver) move(ctx context.Context, rows []storage.Incoming) (res st
 		res, again, err = s.moveOnce(ctx, rows)
 		return again, err
 	}))
+
 	c := code(err)
 	invalidRow := errors.Is(err, storage.ErrRefused) && c != "" && (c[:2] == classData || c[:2] == classIntegrity)
 	if invalidRow {

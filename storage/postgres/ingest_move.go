@@ -49,6 +49,7 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 	if in.again {
 		return res, true, nil
 	}
+
 	for i, position := range in.positions {
 		if status := t.refused[position]; status != 0 {
 			return res, false, core.RefusalReason(status)
@@ -58,6 +59,7 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 			in.result.ReplacedQueues = core.AddReplaced(in.result.ReplacedQueues, in.rows[i].QueueID, r.replaced)
 		}
 	}
+
 	in.result.Ready = core.AddReady(in.result.Ready, in.result.Now, t.ready...)
 	return in.result, false, nil
 }
@@ -80,11 +82,13 @@ func (in *ingestion) lock(batch []storage.Incoming) []step {
 		copy(m.ContentHash[:], row.ContentHash)
 		flow := m.Flow()
 		flow.ReplacedBy = options.ReplacedBy
+
 		in.rows = append(in.rows, batch[row.Ord-1])
 		in.messages = append(in.messages, m)
 		in.flows = append(in.flows, flow)
 		return nil
 	})
+
 	return append(in.beginWithKeys(orderingKeys(all), clientKeyTimeout), lock.andThen(in.reserveKeys))
 }
 
@@ -97,6 +101,7 @@ func (in *ingestion) reserveKeys() []step {
 	if len(in.rows) == 0 {
 		return rollback()
 	}
+
 	reserved := in.reserve(in.messages)
 	insert := reserved.insert.andThen(func() []step {
 		if reserved.allNew {
@@ -104,6 +109,7 @@ func (in *ingestion) reserveKeys() []step {
 		}
 		return append(reserved.lookup, after(func() []step { return in.store(reserved) }))
 	})
+
 	if in.ordered() {
 		return append(setLockTimeout(briefLockTimeout), insert)
 	}
@@ -132,6 +138,7 @@ func (in *ingestion) store(reserved *reservation) []step {
 		in.again = true
 		return rollback()
 	}
+
 	in.positions = reserved.positions
 	in.decide(&plan)
 	args := ingestArgs{
@@ -144,6 +151,7 @@ func (in *ingestion) store(reserved *reservation) []step {
 	for i, flow := range in.flows {
 		args.Flows = setText(args.Flows, i, len(in.flows), column.EncodeFlow(flow))
 	}
+
 	ingest := in.sql.Ingest.each(args, nil, func(row *ingestRow) error {
 		in.result.Now = row.Now
 		if row.QueueID != 0 {
@@ -151,6 +159,7 @@ func (in *ingestion) store(reserved *reservation) []step {
 		}
 		return nil
 	})
+
 	var steps []step
 	if in.ordered() {
 		steps = setLockTimeout(clientKeyTimeout)
@@ -158,6 +167,7 @@ func (in *ingestion) store(reserved *reservation) []step {
 	steps = append(steps, in.reassignKeys(&plan)...)
 	steps = append(steps, in.blockQueueDeletion(args.QueueIDs), ingest.onScanned(in.note))
 	steps = append(steps, in.cancelInheritedRows()...)
+
 	if in.ordered() {
 		steps = slices.Concat(steps, in.replace(), []step{in.promote()})
 	}
@@ -170,6 +180,7 @@ func (in *ingestion) decide(plan *idempotencyPlan) {
 	for _, i := range plan.New {
 		in.dispositions[i] = dispositionInsert
 	}
+
 	res := &in.result
 	for i, r := range in.rows {
 		d := &in.dispositions[i]
@@ -179,6 +190,7 @@ func (in *ingestion) decide(plan *idempotencyPlan) {
 		if *d != dispositionDuplicate && in.flows[i].ReplacedBy != (storage.Ref{}) {
 			*d = dispositionReplaced
 		}
+
 		switch *d {
 		case dispositionDuplicate:
 			res.Duplicates++

@@ -57,6 +57,7 @@ func (r *messageRow) message() (storage.Message, error) {
 		Progress:       r.Progress,
 		Checkpoint:     r.CheckpointData,
 	}
+
 	setGroup(&m, r.GroupKey)
 	err := r.DecodeInto(&m)
 	return m, err

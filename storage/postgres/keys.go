@@ -34,6 +34,7 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind
 	for i, key := range k {
 		at[key] = int32(i + 1)
 	}
+
 	which = make([]int32, len(messages))
 	behind = make([]bool, len(messages))
 	seen := make([]bool, len(k)+1)
@@ -95,7 +96,7 @@ func (s *Store) advanceKeys(refs ...storage.Ref) []step {
 
 type lockKeysArgs struct {
 	refsArgs
-	LockTimeout string // see lockTimeoutArg
+	LockTimeout string // in milliseconds; "" leaves lock_timeout unchanged
 }
 
 // lockRefs returns a step that locks the ordering keys of refs with the given statement.
@@ -105,7 +106,7 @@ func lockRefs(lock *statement[lockKeysArgs, none], refs []storage.Ref, wait stor
 
 type createAndLockArgs struct {
 	keyNamesArgs
-	LockTimeout string // see lockTimeoutArg
+	LockTimeout string // in milliseconds; "" leaves lock_timeout unchanged
 }
 
 // lockOrCreateKeys returns the steps that lock ordering keys and create missing ones. If another

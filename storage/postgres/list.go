@@ -57,6 +57,7 @@ func newMessageFindArgs(f *core.Prefilter, w *core.Window) messageFindArgs {
 		PayloadContains: f.PayloadContains,
 		SearchPayload:   f.SearchPayload,
 	}
+
 	for _, state := range []storage.State{storage.StateDead, storage.StateCancelled} {
 		if f.Statuses.HasState(state) {
 			args.DeadStates = append(args.DeadStates, int16(state))
@@ -65,6 +66,7 @@ func newMessageFindArgs(f *core.Prefilter, w *core.Window) messageFindArgs {
 	for _, reason := range f.DeadReasons {
 		args.DeadReasons = append(args.DeadReasons, int16(reason))
 	}
+
 	if len(f.Attributes) > 0 {
 		data, _ := json.Marshal(f.Attributes) // cannot fail for a map of strings
 		args.Attributes = new(string(data))
@@ -99,6 +101,7 @@ func (s *Store) findCandidates(ctx context.Context, f *core.Prefilter, w *core.W
 		}
 		return nil
 	}
+
 	var find step
 	switch {
 	case len(w.Positions) > 0:
@@ -133,6 +136,7 @@ func (s *Store) fetchMessages(ctx context.Context, queueID int64, positions []in
 		WithPayload:          content == core.WholeContent,
 		WithPreview:          content == core.PreviewContent,
 	}
+
 	reset := func() { messages = messages[:0] }
 	err := s.read(ctx, "list messages", s.sql.MessageList.each(args, reset, func(row *messageListRow) error {
 		m, err := row.message()

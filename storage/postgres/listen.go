@@ -68,12 +68,14 @@ func (s *Store) checkListenDatabase(ctx context.Context, conn *pgx.Conn) ([]stor
 	if !s.hasListenURL {
 		return nil, nil
 	}
+
 	// The start time distinguishes servers that have databases with the same name.
 	const identity = "SELECT current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
 	var listening string
 	if err := conn.QueryRow(ctx, identity, pgx.QueryExecModeExec).Scan(&listening); err != nil {
 		return nil, classify("listen", err, false)
 	}
+
 	rows, err := s.query(ctx, identity)
 	if err != nil {
 		return nil, err
@@ -112,6 +114,7 @@ func payloads(n storage.Notice) []string {
 		sender = "s" + strconv.FormatUint(n.Sender, 16)
 	}
 	b.WriteString(sender)
+
 	add := func(entry string) {
 		if b.Len()+1+len(entry) > maxNotify {
 			out = append(out, b.String())
@@ -123,6 +126,7 @@ func payloads(n storage.Notice) []string {
 		}
 		b.WriteString(entry)
 	}
+
 	for _, q := range n.Queues {
 		entry := strconv.FormatInt(q.QueueID, 10)
 		if !q.ReadyTime.IsZero() {
@@ -133,6 +137,7 @@ func payloads(n storage.Notice) []string {
 	for _, ref := range n.Claims {
 		add(fmt.Sprintf("c%d:%d:%d", ref.QueueID, ref.Position, ref.Created))
 	}
+
 	if b.Len() > 0 {
 		out = append(out, b.String())
 	}
@@ -149,6 +154,7 @@ func parseNotice(payload string) storage.Notice {
 			n.Marked = n.Marked || entry == clientTxPayload
 			continue
 		}
+
 		if claim, ok := strings.CutPrefix(entry, "c"); ok {
 			var ref storage.Ref
 			if _, err := fmt.Sscanf(claim, "%d:%d:%d", &ref.QueueID, &ref.Position, &ref.Created); err == nil {
@@ -156,12 +162,14 @@ func parseNotice(payload string) storage.Notice {
 			}
 			continue
 		}
+
 		if sender, ok := strings.CutPrefix(entry, "s"); ok {
 			if id, err := strconv.ParseUint(sender, 16, 64); err == nil {
 				n.Sender = id
 			}
 			continue
 		}
+
 		if q, ok := parseQueueReady(entry); ok {
 			n.Queues = append(n.Queues, q)
 		}
@@ -177,6 +185,7 @@ func parseQueueReady(entry string) (storage.QueueReady, bool) {
 	if err != nil {
 		return storage.QueueReady{}, false
 	}
+
 	q := storage.QueueReady{QueueID: id}
 	if timed {
 		us, err := strconv.ParseInt(at, 10, 64)
@@ -194,8 +203,10 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 	if !s.caps.Notifications {
 		return errListenPooled
 	}
+
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+
 	failures := 0 // consecutive connection failures
 	restored := func(connected bool) {
 		if failures > 0 {
@@ -204,6 +215,7 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 		}
 		up(connected)
 	}
+
 	// listen runs one LISTEN session and reports whether it connected. If it did, the loop below
 	// restarts its backoff from the minimum delay.
 	listen := func() bool {
@@ -215,6 +227,7 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 		if ctx.Err() != nil {
 			return connected
 		}
+
 		if connected {
 			up(false)
 		}
@@ -226,6 +239,7 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 		s.log.Log(ctx, level, "notification connection lost", "error", classify("listen", err, false), "tries", failures)
 		return connected
 	}
+
 	listen()
 	for ctx.Err() == nil {
 		for range (retry.Policy{Delay: minReconnect, MaxDelay: maxReconnect, JitterPercent: 33}).Retries(ctx) {
@@ -234,6 +248,7 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 			}
 		}
 	}
+
 	if err := context.Cause(ctx); errors.Is(err, errListenPooled) {
 		return err
 	}
@@ -251,6 +266,7 @@ func (s *Store) connectListener(ctx context.Context) (*pgx.Conn, error) {
 		return nil, &connectError{err: err}
 	}
 	dial.loggedIn.Store(true)
+
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	direct, err := isDirect(ctx, conn.PgConn())
@@ -278,12 +294,14 @@ func (s *Store) listenOnce(ctx context.Context, onNotice func(storage.Notice), u
 		defer cancel()
 		_ = conn.Close(ctx)
 	}()
+
 	start, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	if _, err := conn.Exec(start, "LISTEN "+string(s.schema)); err != nil {
 		return false, err
 	}
 	up(true)
+
 	for {
 		if err := s.awaitNotification(ctx, conn, onNotice); err != nil {
 			return true, err
@@ -308,10 +326,12 @@ func (s *Store) awaitNotification(ctx context.Context, conn *pgx.Conn, onNotice 
 		}
 		return nil
 	}
+
 	idle := ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded)
 	if !idle || conn.IsClosed() {
 		return err
 	}
+
 	ping, done := context.WithTimeout(ctx, pingInterval)
 	defer done()
 	return conn.Ping(ping)

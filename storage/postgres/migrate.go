@@ -52,6 +52,7 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
+
 	from, to, err = schema.Migrate(ctx, c.Log(),
 		func(err error) bool { return hasCode(err, codeLockNotAvailable) || hasCode(err, codeDeadlockDetected) },
 		func() (schema.Plan, error) { return migrateStep(ctx, t, c) })
@@ -66,11 +67,13 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err error) {
 	db := stdlib.OpenDB(*t.connConfig())
 	defer func() { _ = db.Close() }()
+
 	tx, err := lockMigration(ctx, t, db)
 	if err != nil {
 		return p, err
 	}
 	defer func() { _ = tx.Rollback() }()
+
 	p, err = planMigration(ctx, t, tx)
 	if err != nil {
 		return p, err
@@ -78,6 +81,7 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err := p.CheckAdoption(ctx, c.Adopt, c.Log()); err != nil {
 		return p, err
 	}
+
 	if !p.Upgrades() {
 		p.Prepend(migrateLockTimeout)
 		return p, p.Run(ctx, tx, c.OnRestore)
@@ -93,6 +97,7 @@ func lockMigration(ctx context.Context, t target, db *sql.DB) (*sql.Tx, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		var locked bool
 		err = tx.QueryRowContext(ctx, t.schema.Rewrite(tryMigrateLock)).Scan(&locked)
 		if locked {
@@ -113,12 +118,14 @@ func upgrade(ctx context.Context, t target, db *sql.DB, lock *sql.Tx, p schema.P
 		return err
 	}
 	defer func() { _ = conn.Close() }()
+
 	for _, step := range p.Steps() {
 		// This also shows that the lock is still held, and releases the snapshot of the transaction's
 		// last query, for which an index build would wait.
 		if _, err := lock.ExecContext(ctx, "SET LOCAL idle_in_transaction_session_timeout = 0"); err != nil {
 			return fmt.Errorf("the migration lock was lost; run migrate again: %w", err)
 		}
+
 		if index, build := t.buildConcurrently(step); index != "" {
 			log.InfoContext(ctx, "building an index", "index", index, "hint", "the build waits for all older transactions in the database")
 			err = build.Run(ctx, conn, nil)
@@ -157,6 +164,7 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	db := stdlib.OpenDB(*t.connConfig())
 	defer func() { _ = db.Close() }()
 	p, err := planMigration(ctx, t, db)
@@ -166,6 +174,7 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	if len(p.Statements) == 0 {
 		return "", nil
 	}
+
 	var script strings.Builder
 	for _, step := range p.Steps() {
 		if index, build := t.buildConcurrently(step); index != "" && p.Upgrades() {
@@ -184,10 +193,12 @@ func planMigration(ctx context.Context, t target, db sqlrows.Querier) (schema.Pl
 	if err != nil {
 		return schema.Plan{}, err
 	}
+
 	schemas, err := q.Int(ctx, t.schema.Rewrite("SELECT count(*) FROM pg_namespace WHERE nspname = 'queuebox'"))
 	if err != nil {
 		return schema.Plan{}, err
 	}
+
 	keyword, err := q(ctx, t.schema.Rewrite("SELECT 1 FROM pg_get_keywords() WHERE word = 'queuebox' AND catcode IN ('R', 'T')"))
 	if err != nil {
 		return schema.Plan{}, err
@@ -198,6 +209,7 @@ func planMigration(ctx context.Context, t target, db sqlrows.Querier) (schema.Pl
 			Text: "choose another schema name with schema=NAME in the URL",
 		}
 	}
+
 	state, err := expected.Inspect(ctx, q)
 	if err != nil {
 		return schema.Plan{}, err

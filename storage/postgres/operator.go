@@ -122,6 +122,7 @@ func (s *Store) changeLive(ctx context.Context, op string, seen []storage.Messag
 	if len(refs) == 0 {
 		return false, s.write(ctx, op, steps...)
 	}
+
 	t, err := s.changeWithKeys(ctx, op, func(_ *transaction, skipLocked bool) []step {
 		lock := &s.sql.LockKeys
 		if skipLocked {

@@ -42,10 +42,12 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 			args.Lowest = append(args.Lowest, g.Lowest[i])
 		}
 	}
+
 	var rows []probeRow
 	if err := s.read(ctx, "probe ready", s.sql.ProbeReady.all(args, &rows)); err != nil {
 		return storage.ProbeReadyResult{}, err
 	}
+
 	var out storage.ProbeReadyResult
 	for _, row := range rows {
 		out.Now = row.Now

@@ -28,6 +28,7 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BulkR
 	if err != nil {
 		return storage.BulkResult{}, err
 	}
+
 	return storage.BulkResult{Changed: refsAt(seen, deleted.Changed), Ready: ready, Now: deleted.Now}, nil
 }
 
@@ -43,10 +44,12 @@ func (s *Store) purgeDead(ctx context.Context, queueID int64, refs []storage.Ref
 	if err != nil {
 		return false, err
 	}
+
 	blocking := slices.DeleteFunc(rows, func(r deadRow) bool { return !r.Blocks })
 	if len(blocking) == 0 && !slices.ContainsFunc(refs, isCounted) {
 		return false, s.write(ctx, "purge", purge)
 	}
+
 	t, err := s.changeWithKeys(ctx, "purge", func(_ *transaction, skipLocked bool) []step {
 		return []step{s.lockNames(deadKeys(queueID, blocking), skipLocked), purge}
 	})

@@ -109,6 +109,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 	)
 	id := core.NewQueueID()
 	args := queueCreateArgs{Name: name, MaxQueues: int64(maxQueues), queueSettings: newQueueSettings(settings), QueueID: id}
+
 	err := s.write(
 		ctx, "create queue",
 		s.sql.QueueLock.exec(none{}),
@@ -192,10 +193,12 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 	write := func(ctx context.Context, op string, steps ...step) error {
 		return s.write(ctx, op, append([]step{s.changeKeys(name, &settings, version)}, steps...)...)
 	}
+
 	q, err := queryQueue(ctx, write, "update queue", &s.sql.QueueUpdate, args, setLimit)
 	if !errors.Is(err, storage.ErrQueueNotFound) || version == 0 {
 		return q, err
 	}
+
 	// Distinguish a missing queue from a version mismatch.
 	if _, err := s.GetQueue(ctx, name); err != nil {
 		return storage.Queue{}, err

@@ -35,6 +35,7 @@ func (s *Store) PutRecord(ctx context.Context, p storage.PutRecordParams) error 
 	default:
 		st = s.sql.RecordPut.optional(put, &none{}, &matched)
 	}
+
 	if err := s.write(ctx, "put record", st); err != nil {
 		return err
 	}

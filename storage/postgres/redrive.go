@@ -26,6 +26,7 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	if err != nil {
 		return storage.BulkResult{}, err
 	}
+
 	keys := deadKeys(p.QueueID, rows)
 	t := &transaction{}
 	if len(refs) == 0 {
@@ -42,6 +43,7 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	if err != nil {
 		return storage.BulkResult{}, err
 	}
+
 	changed := refsAt(seen, moved.Changed)
 	if t.headLocked {
 		core.RetryPromotion(ctx, s.log, func() (locked bool, err error) {
@@ -72,6 +74,7 @@ func newRedriveArgs(p *storage.RedriveParams, seen []storage.Message, rows []dea
 		StepNS:           p.Step.Nanoseconds(),
 		MaxAttempts:      p.MaxAttempts,
 	}
+
 	for _, row := range rows {
 		if flow := storage.DecodeFlow(row.Flow).Revived(); flow.Waits() {
 			args.Callbacks = append(args.Callbacks, row.Position)
@@ -95,6 +98,7 @@ func (t *transaction) revive(queueID int64, rows []deadRow, positions []int64) [
 			args.set(queueID, row.Position, revived)
 		}
 	}
+
 	if len(args.Positions) == 0 {
 		return nil
 	}

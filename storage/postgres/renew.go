@@ -43,10 +43,12 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 		args.MaxLeasesUS[i] = it.MaxLease.Microseconds()
 		args.MaxAttemptsUS[i] = it.MaxAttemptDuration.Microseconds()
 	}
+
 	renew := &s.sql.Renew
 	if mode.WaitForRow {
 		renew = &s.sql.RenewWait
 	}
+
 	out := storage.RenewResult{Items: make([]storage.Renewed, n)}
 	reset := func() { clear(out.Items) }
 	err := s.write(ctx, "renew", renew.each(args, reset, func(row *renewRow) error {

@@ -74,7 +74,7 @@ type replaceLockRow struct {
 
 // replaceOlder returns the steps that follow the insert of messages and apply their ReplacePending
 // (DB1, DB2), or none if no message has it. positions must be nil if enqueue_new_keys assigned
-// them, and seqs unless the messages come from the incoming table.
+// them. seqs must be nil unless the messages come from the incoming table.
 func (t *transaction) replaceOlder(messages []storage.NewMessage, positions, seqs []int64) []step {
 	var versions []*version
 	seen := map[core.Key]bool{}
@@ -85,6 +85,7 @@ func (t *transaction) replaceOlder(messages []storage.NewMessage, positions, seq
 			continue
 		}
 		seen[key] = true
+
 		v := &version{
 			Key:     m.OrderingKey,
 			Ref:     storage.Ref{QueueID: m.QueueID},
@@ -97,11 +98,12 @@ func (t *transaction) replaceOlder(messages []storage.NewMessage, positions, seq
 		}
 		versions = append(versions, v)
 	}
+
 	return t.supersede(versions, positions)
 }
 
-// resumeReplacements returns a step that supersedes what earlier transactions had to leave of the
-// locked keys' older versions.
+// resumeReplacements returns a step that finishes the replacements that earlier transactions
+// postponed for the locked ordering keys.
 func (t *transaction) resumeReplacements() step {
 	var (
 		versions  []*version
@@ -122,6 +124,7 @@ func (t *transaction) supersede(versions []*version, positions []int64) []step {
 	if len(versions) == 0 {
 		return nil
 	}
+
 	args := replaceLockArgs{Positions: positions, Limit: core.MaxReplaced}
 	for _, v := range versions {
 		args.QueueIDs = append(args.QueueIDs, v.Ref.QueueID)
@@ -129,6 +132,7 @@ func (t *transaction) supersede(versions []*version, positions []int64) []step {
 		args.Indexes = append(args.Indexes, v.index)
 		args.Seqs = append(args.Seqs, v.seq)
 	}
+
 	lock := t.sql.ReplaceLock.each(args, nil, func(row *replaceLockRow) error {
 		v := versions[row.Ord-1]
 		if v.message != nil {
@@ -140,6 +144,7 @@ func (t *transaction) supersede(versions []*version, positions []int64) []step {
 		v.old = append(v.old, *row)
 		return nil
 	})
+
 	return []step{lock.andThen(func() []step {
 		r := replacement{transaction: t}
 		for _, v := range versions {
@@ -205,6 +210,7 @@ func (r *replacement) add(v *version) {
 		if old.Position == 0 {
 			continue
 		}
+
 		before := storage.DecodeFlow(old.Flow)
 		flow := core.Superseded(before, v.Ref)
 		switch old.Kind {
@@ -232,6 +238,7 @@ func (r *replacement) add(v *version) {
 			r.refusedRows.Flows = append(r.refusedRows.Flows, flow.Encode())
 		}
 	}
+
 	full := max(live, dead) == core.MaxReplaced
 	r.more = r.more || full
 	if full || slices.ContainsFunc(v.old, func(old replaceLockRow) bool { return old.Position == 0 }) {
@@ -240,6 +247,7 @@ func (r *replacement) add(v *version) {
 		r.postponed.Names = append(r.postponed.Names, v.Key)
 		r.postponed.Replacements = append(r.postponed.Replacements, string(stored))
 	}
+
 	if v.message != nil && len(pending) > 0 {
 		r.inherit(v, pending)
 	}
@@ -252,13 +260,15 @@ func (r *replacement) inherit(v *version, pending []core.Replaced) {
 	if v.message.InGroup() {
 		r.notePending(v.Ref.QueueID, v.message.GroupKey, next.ReadyTime)
 	}
+
 	if next.KeepsPlace {
 		r.placed.add(v.Ref.QueueID, v.Ref.Position)
 		r.placed.ReadyTimes = append(r.placed.ReadyTimes, next.ReadyTime)
 		r.placed.TakeSlots = append(r.placed.TakeSlots, v.takesSlot())
 		r.placedGroups = append(r.placedGroups, groupKey(v.Ref.QueueID, v.message.GroupKey))
-		next.ReadyTime = time.UnixMicro(v.Ref.Created) // which "promote" treats as no delay
+		next.ReadyTime = time.UnixMicro(v.Ref.Created) // "promote" treats this time as no delay
 	}
+
 	r.updated.set(v.Ref.QueueID, v.Ref.Position, next.Flow)
 	r.updated.ReadyTimes = append(r.updated.ReadyTimes, next.ReadyTime)
 }
@@ -274,6 +284,7 @@ func (r *replacement) steps() (steps []step) {
 	if len(r.postponed.Names) > 0 {
 		steps = append(steps, r.sql.ReplacePostpone.exec(r.postponed))
 	}
+
 	if len(r.dead.Positions) > 0 {
 		steps = append(steps, r.sql.ReplaceDead.exec(r.dead))
 	}
@@ -283,6 +294,7 @@ func (r *replacement) steps() (steps []step) {
 	if len(r.dead.Positions)+len(r.removed.Positions) > 0 {
 		steps = append(steps, r.promote())
 	}
+
 	if len(r.placed.Positions) > 0 {
 		steps = append(steps, r.sql.ReplacePlace.each(r.placed, nil, func(ord *int) error {
 			if r.placed.TakeSlots[*ord-1] {

@@ -43,6 +43,7 @@ func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
 		}
 		return classify("check counters", s.send(ctx, conn, false, steps), false)
 	}
+
 	var (
 		id                 string
 		previous, position int64
@@ -55,6 +56,7 @@ func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
 	if err != nil {
 		return err
 	}
+
 	if g == nil || g.id != id || position < previous {
 		s.generation.CompareAndSwap(g, nil)
 		query := func(_ context.Context, sql string) (rows [][]string, err error) {
@@ -64,10 +66,12 @@ func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
 		if err := s.expected.RepairCounters(ctx, query, s.log, func(sql string) error { return run(step{sql: sql}) }); err != nil {
 			return err
 		}
+
 		s.emptyKeys.reset()
 		g = &generation{id: id}
 		s.generation.CompareAndSwap(nil, g)
 	}
+
 	g.position.Store(position)
 	conn.Conn().PgConn().CustomData()[generationKey] = g
 	return nil

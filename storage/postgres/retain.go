@@ -58,6 +58,7 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 		retainArgs: retainArgs{QueueID: queueID, From: from, Limit: int64(min(limit, retainRows))},
 		MaxBytes:   retainBytes,
 	}
+
 	var (
 		row    retainRow
 		remove step
@@ -72,6 +73,7 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 	default:
 		remove = s.sql.RetainHistory.one(args.retainArgs, &row)
 	}
+
 	_, err := s.change(ctx, "retain", func(t *transaction) []step {
 		return append([]step{remove}, t.finishIf(k == core.DeadRows)...)
 	})

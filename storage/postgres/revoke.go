@@ -30,6 +30,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 		live, found bool
 	)
 	args := revokeArgs{refArgs: newRefArgs(p.Ref), Refund: p.Refund, CreateTime: time.UnixMicro(p.Ref.Created), ClaimTime: p.ClaimTime}
+
 	if core.Keyed(p.Ref) {
 		if err := s.waitRow(ctx, "revoke", p.Ref); err != nil {
 			return storage.RevokeResult{}, err
@@ -49,6 +50,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 	if !found {
 		return storage.RevokeResult{}, fmt.Errorf("postgres: revoke: %w", storage.ErrMessageNotFound)
 	}
+
 	if live && row.Outcome != storage.OutcomeNone {
 		out.Revoked = true
 		out.WorkerID = row.WorkerID

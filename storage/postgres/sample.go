@@ -41,6 +41,7 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 			defer func() { steps = nil }()
 			return s.sendTransaction(ctx, conn, rerun, steps)
 		}
+
 		out, err = sqlrows.Sampler{
 			Ready: func(maxPriority int32, f sqlrows.RowFunc) error {
 				args := sampleReadyArgs{QueueID: p.QueueID, MaxPriority: maxPriority, Limit: int64(p.Rows)}
@@ -63,6 +64,7 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 				return now, err
 			},
 		}.Sample(p)
+
 		for _, c := range callbacks {
 			ref := storage.Ref{QueueID: p.QueueID, Position: c.Position, Created: c.CreateTime.UnixMicro()}
 			out.Callbacks = append(out.Callbacks, storage.SampledCallback{Ref: ref, Batch: c.AfterBatch})
@@ -75,6 +77,7 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 	if len(out.Callbacks) == 0 {
 		return out, nil
 	}
+
 	return out, s.markHeld(ctx, out.Callbacks)
 }
 
@@ -82,6 +85,7 @@ func (s *Store) markHeld(ctx context.Context, callbacks []storage.SampledCallbac
 	var found []*batch
 	args := batchReadArgs{keyNamesArgs: namedKeys(core.AwaitedBatches(callbacks)).args()}
 	err := s.read(ctx, "sample queue", s.readBatches(args, &found))
+
 	records := map[core.Key]*core.Batch{}
 	for _, b := range found {
 		records[b.key] = &b.Batch

@@ -176,6 +176,7 @@ func (s *Store) transact(ctx context.Context, op string, first []step, next func
 		if err := s.send(ctx, conn, rerun, append(s.beginSteps(begin), first...)); err != nil {
 			return err
 		}
+
 		steps, commit := next()
 		if !commit {
 			return s.send(ctx, conn, rerun, []step{{sql: "ROLLBACK"}})
@@ -193,11 +194,13 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 			return err
 		}
 		defer conn.Release()
+
 		if write {
 			if err := s.beforeWrite(ctx, conn); err != nil {
 				return err
 			}
 		}
+
 		err = f(conn, rerun)
 		if !rerun && keyConflict(err) && !conn.Conn().IsClosed() {
 			// Another transaction created or deleted an ordering key that f needs. That transaction has
@@ -216,6 +219,7 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 		}
 		return core.Final
 	})
+
 	if code(err) != "" {
 		s.schemaMonitor.Reset()
 	}
@@ -247,6 +251,7 @@ func (s *Store) send(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps 
 		if err := s.sendBatch(ctx, conn, rerun, steps[:i+1]); err != nil {
 			return err
 		}
+
 		steps = slices.Concat(steps[i].then(), steps[i+1:])
 		if end := slices.IndexFunc(steps, func(st step) bool { return st.last }); end >= 0 {
 			steps = steps[:end+1]
@@ -270,11 +275,13 @@ func (s *Store) sendBatch(ctx context.Context, conn *pgxpool.Conn, rerun bool, s
 	if b.Len() == 0 {
 		return nil
 	}
+
 	err := conn.SendBatch(ctx, b).Close()
 	err = cmp.Or(checkReplicated(conn.Conn().PgConn()), err)
 	if err == nil {
 		return nil
 	}
+
 	switch code(err) {
 	case codeReadOnlyTransaction:
 		s.reconnect()
@@ -282,6 +289,7 @@ func (s *Store) sendBatch(ctx context.Context, conn *pgxpool.Conn, rerun bool, s
 		// The other pooled connections are broken too, so discard them now.
 		s.pool.Reset()
 	}
+
 	if !conn.Conn().IsClosed() && conn.Conn().PgConn().TxStatus() != 'I' {
 		// Roll back so that the pool can reuse the connection.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)

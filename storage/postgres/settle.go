@@ -27,11 +27,13 @@ func (s claimDriver) WaitRow(ctx context.Context, ref storage.Ref) error {
 // it locks their ordering keys first, and afterward makes each key's next message claimable.
 func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, mode core.LockMode) (storage.SettleResult, error) {
 	out := storage.SettleResult{Items: make([]storage.Settled, len(items))}
+
 	// A batch that has only completions without a result or an error can use a much cheaper statement.
 	simple := !slices.ContainsFunc(items, func(it storage.Settlement) bool {
 		return it.Action != storage.ActionComplete || it.Result != nil || it.Error != ""
 	})
 	keyed := core.Keyed(items[0].Ref)
+
 	var err error
 	switch {
 	case mode.WaitForRow:
@@ -97,6 +99,7 @@ func settleStep(settle *statement[settleArgs, settleRow], items []storage.Settle
 		args.ReasonCodes[i] = nullText(it.ReasonCode)
 		args.Results[i] = it.Result
 	}
+
 	reset := func() { clear(out.Items) }
 	return settle.each(args, reset, func(row *settleRow) error {
 		out.Now = row.Now

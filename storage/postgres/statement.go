@@ -72,6 +72,7 @@ func (st *statement[A, R]) each(args A, reset func(), visit func(*R) error) step
 		if reset != nil {
 			reset()
 		}
+
 		var row R
 		for rows.Next() {
 			if err := st.read(rows, &row); err != nil {
@@ -112,6 +113,7 @@ func (c *compiled) compile(name, text string, args, row reflect.Type) (err error
 	if !c.single {
 		c.fields = fieldsOf(row)
 	}
+
 	var unknown string
 	used := make([]bool, len(c.params))
 	c.sql, err = sqlfile.ReplaceParameters(text, func(param string) string {
@@ -126,12 +128,14 @@ func (c *compiled) compile(name, text string, args, row reflect.Type) (err error
 	if err != nil {
 		return fmt.Errorf("statement %s: %w", name, err)
 	}
+
 	if unknown != "" {
 		return fmt.Errorf("statement %s: %s has no field for :%s", name, args, unknown)
 	}
 	if i := slices.Index(used, false); i >= 0 {
 		return fmt.Errorf("statement %s has no parameter for %s.%s", name, args, c.params[i].Name)
 	}
+
 	for _, f := range slices.Concat(c.params, c.fields) {
 		if !f.IsExported() {
 			return fmt.Errorf("statement %s: field %s must be exported", name, f.Name)
@@ -172,6 +176,7 @@ func (c *compiled) read(rows pgx.Rows, into any) error {
 		columns = &found
 		c.columns.Store(columns)
 	}
+
 	to := reflect.ValueOf(into).Elem()
 	if c.single {
 		return raw.decode(0, to)
@@ -190,6 +195,7 @@ func (c *compiled) findColumns(result []pgconn.FieldDescription) ([]int, error) 
 	if c.single && len(result) != 1 {
 		return nil, fmt.Errorf("statement %s returns %d columns, want 1", c.name, len(result))
 	}
+
 	columns := make([]int, len(c.fields))
 	for i, f := range c.fields {
 		matches := 0

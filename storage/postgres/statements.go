@@ -318,10 +318,12 @@ func loadStatements(schema sqlfile.Schema, testClock string) (*statements, error
 	if testClock != "" && !identifier.MatchString(testClock) {
 		return nil, fmt.Errorf("postgres: test clock schema %q is not a lower-case identifier", testClock)
 	}
+
 	rendered, err := sqlfile.Load(nil, schema.FS(queryFiles))
 	if err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
+
 	guard := schema.Rewrite(restoreGuard)
 	for name, text := range rendered {
 		if !isClientStatement(name) {
@@ -332,6 +334,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (*statements, error
 		}
 		rendered[name] = text
 	}
+
 	all, err := compileStatements(rendered)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
@@ -367,6 +370,7 @@ func compileStatements(rendered map[string]string) (*statements, error) {
 		if i < 0 || !ok {
 			return nil, fmt.Errorf("no statement for statements.%s", field.Name)
 		}
+
 		name := names[i]
 		c, err := st.load(name, rendered[name])
 		if err != nil {
@@ -375,10 +379,12 @@ func compileStatements(rendered map[string]string) (*statements, error) {
 		all.byName[name] = c
 		names = slices.Delete(names, i, i+1)
 	}
+
 	for _, name := range names {
 		if !isClientStatement(name) {
 			return nil, fmt.Errorf("statement %s has no field in statements", name)
 		}
+
 		// Each parameter of a client statement appears once, in order.
 		n := 0
 		text, err := sqlfile.ReplaceParameters(rendered[name], func(string) string {

@@ -1,7 +1,20 @@
 // Package postgres is the storage backend for PostgreSQL 14 or later. It uses pgx directly, and most
-// of its logic is in SQL: start with queries/claim.sql and queries/settle.sql. statements.go lists
-// each statement with the types of its arguments and rows. The schema is explained in
-// docs/internals/adr/0002-postgres-layout.md.
+// of its logic is in SQL. Start with the three operations of a worker:
+//
+//   - Claim: [Store.Claim] in claim.go runs the statement claim_ready_ids of queries/claim.sql,
+//     and falls back to "claim". The top of that file sketches a claim and lists its other forms.
+//   - Renewal: [Store.Renew] leads to TryRenew in renew.go, which runs the statement "renew" of
+//     queries/renew.sql.
+//   - Settlement: [Store.Settle] leads to TrySettle in settle.go, which runs the statement "settle"
+//     of queries/settle.sql, or its faster form "complete". A client transaction instead calls the
+//     function queuebox.settle of migrations/00001_schema.sql.
+//
+// A renewal or settlement takes effect only if it passes the fence: the id matches, the message is
+// in the processing state, the token is the claim's, and the lease has not ended. Search the SQL
+// files for "Fence:" to find each check.
+//
+// statements.go lists each statement with the types of its arguments and rows. The schema is
+// explained in docs/internals/adr/0002-postgres-layout.md.
 //
 // The store does not depend on the database role's default settings. Statements qualify all objects
 // with the schema name, and the store sets the isolation level and planner options for each session
@@ -110,6 +123,7 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 			return nil, err
 		}
 	}
+
 	s, err := newStore(ctx, c)
 	if err != nil {
 		return nil, err
@@ -118,6 +132,7 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 		s.pool.Close()
 		return nil, err
 	}
+
 	if !s.caps.Notifications {
 		s.warnOfPolling(ctx)
 	}
@@ -130,6 +145,7 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Store{
 		schema:         t.schema,
 		log:            c.Log(),
@@ -140,16 +156,19 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 		slowKeyLookup:  slowKeyLookup,
 	}
 	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
+
 	// A claim statement can briefly lock messages that a concurrent claim has just leased. Settle
 	// and Renew can therefore find many of their rows locked for a moment. BatchedRetries makes
 	// them retry those rows a few times even if the caller has set its own lock timeout.
 	s.claimWriter = core.NewClaimWriter(claimDriver{s}, core.ClaimWriterConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
+
 	if s.expected, err = loadSchema(t.schema); err != nil {
 		return nil, err
 	}
 	if s.sql, err = loadStatements(t.schema, c.TestClock); err != nil {
 		return nil, err
 	}
+
 	current := t.reloader(c.URL, c.CurrentURL, s.log)
 	s.listen = current
 	listen := t
@@ -164,6 +183,7 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 	}
 	s.listenPooler = listen.pooler
 	s.hasListenURL = c.ListenURL != ""
+
 	if err := s.openPool(ctx, t, current, c.MaxConns); err != nil {
 		return nil, classify("open", &connectError{err: err}, false)
 	}
@@ -182,15 +202,18 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 	if err := s.expected.Verify(ctx, s.query); err != nil {
 		return err
 	}
+
 	settings, err := s.query(ctx, "SELECT current_setting('server_version'), current_setting('synchronous_commit')")
 	if err != nil {
 		return err
 	}
 	version := settings[0][0]
 	commit := settings[0][1]
+
 	if err := s.Ready(ctx); err != nil {
 		return err
 	}
+
 	s.caps = storage.Capabilities{
 		Name:          "postgres",
 		ClockTick:     time.Microsecond,
@@ -229,6 +252,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	if g != nil {
 		previous = g.position.Load()
 	}
+
 	sql := fmt.Sprintf("SELECT w.*, g.*, (%s) FROM (%s) w, (%s) g",
 		s.expected.CountQuery(), s.sql.Writable.sql, s.schema.Rewrite(checkSQL("generation")))
 	err := s.read(ctx, "ready", step{sql: sql, scan: scanOne(func(r pgx.Rows) error {
@@ -242,6 +266,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	case err != nil:
 		return cmp.Or(s.expected.Verify(ctx, s.query), err)
 	}
+
 	replaced := g == nil || id != g.id || position < previous
 	if replaced {
 		s.schemaMonitor.Reset()
@@ -249,6 +274,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err := s.schemaMonitor.Check(ctx, s.expected, s.query, objects); err != nil {
 		return err
 	}
+
 	if !replaced {
 		g.position.Store(position)
 		return nil

@@ -28,6 +28,7 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (res storage.S
 		if err != nil {
 			return res, err
 		}
+
 		refs, res.Next, err = core.SweepTurn(p, found, func(after []storage.SweepCursor, limit int) ([]storage.SweepCursor, error) {
 			return s.sweepPage(ctx, after, limit)
 		})
@@ -35,6 +36,7 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (res storage.S
 			return res, err
 		}
 	}
+
 	err = s.sweepListed(ctx, refs, &res)
 	return res, err
 }
@@ -57,7 +59,7 @@ type sweepQueuesRow struct {
 	NoKeys, NoClientTx bool
 }
 
-// sweepQueues returns a cursor for each queue that has due messages and is not among the known. It
+// sweepQueues returns a cursor for each queue that has due messages and no cursor in known. It
 // sets the fields of res that do not depend on those messages.
 func (s *Store) sweepQueues(ctx context.Context, known []storage.SweepCursor, res *storage.SweepResult) ([]storage.SweepCursor, error) {
 	g := s.generation.Load()
@@ -70,12 +72,14 @@ func (s *Store) sweepQueues(ctx context.Context, known []storage.SweepCursor, re
 		IncomingXID: s.incomingCursor.peek(g),
 		MarkedXID:   s.markedCursor.peek(g),
 	}
+
 	var row sweepQueuesRow
 	err := s.read(ctx, "sweep", s.sql.SweepQueues.one(args, &row))
 	s.sweepWindow.end(ctx, search, us(row.TookUS), err)
 	if err != nil {
 		return nil, err
 	}
+
 	res.Now = row.Now
 	res.NoKeys = row.NoKeys
 	res.NoClientTx = row.NoClientTx
@@ -97,13 +101,14 @@ type sweepPageRow struct {
 	SweepTime         time.Time
 }
 
-// sweepPage is a core.ReadDue.
+// sweepPage implements core.ReadDue.
 func (s *Store) sweepPage(ctx context.Context, after []storage.SweepCursor, limit int) ([]storage.SweepCursor, error) {
 	args := sweepPageArgs{Limit: int64(limit)}
 	for _, c := range after {
 		args.add(c.Ref.QueueID, c.Ref.Position)
 		args.Times = append(args.Times, c.Time)
 	}
+
 	var rows []sweepPageRow
 	err := s.read(ctx, "sweep", s.sql.SweepPage.all(args, &rows))
 	return core.Map(rows, func(r sweepPageRow) storage.SweepCursor {
@@ -117,12 +122,14 @@ func (s *Store) sweepListed(ctx context.Context, refs []storage.Ref, sum *storag
 	if len(refs) == 0 {
 		return nil
 	}
+
 	slices.SortFunc(refs, core.CompareRefs)
 	return core.IsolateQueues("sweep", refs, func(r storage.Ref) int64 { return r.QueueID }, func(refs []storage.Ref) error {
 		keyed, err := s.sweepRefs(ctx, refs, false, sum)
 		if err != nil {
 			return err
 		}
+
 		slices.SortFunc(keyed, core.CompareRefs)
 		for batch := range slices.Chunk(keyed, sweepRows) {
 			_, err := s.sweepRefs(ctx, batch, true, sum)
@@ -140,8 +147,8 @@ func (s *Store) sweepListed(ctx context.Context, refs []storage.Ref, sum *storag
 
 // sweepRefs moves the undeliverable messages among refs, which must be sorted, to the dead table
 // and adds the counts to sum. If ordered is true, it locks ordering keys and moves the keyed
-// messages. Otherwise it moves the others, and returns the undeliverable ones among the
-// former.
+// messages. Otherwise it moves the messages that are not keyed, and returns the keyed ones that are
+// undeliverable.
 func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool, sum *storage.SweepResult) (keyed []storage.Ref, err error) {
 	for {
 		var row sweepRow
@@ -155,6 +162,7 @@ func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool,
 		if err != nil {
 			return nil, err
 		}
+
 		core.AddSwept(sum, row.swept())
 		sum.Ready = core.Union(sum.Ready, t.ready...)
 		sum.Now = row.Now
@@ -164,6 +172,9 @@ func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool,
 		if row.ResumeQueueID == 0 {
 			return keyed, nil
 		}
+
+		// The statement stopped at a limit. The next one covers the messages after the last that it
+		// reached, so drop those from keyed to avoid listing them twice.
 		last := storage.Ref{QueueID: row.ResumeQueueID, Position: row.ResumePosition}
 		keyed = slices.DeleteFunc(keyed, func(r storage.Ref) bool { return core.CompareRefs(r, last) > 0 })
 		refs = slices.DeleteFunc(slices.Clone(refs), func(r storage.Ref) bool { return core.CompareRefs(r, last) <= 0 })

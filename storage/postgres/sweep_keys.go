@@ -43,6 +43,7 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	if p.SkipScan {
 		return out, nil
 	}
+
 	limit := int64(max(p.Limit, 1))
 	since := s.keyUse.since(now, p.IdleFor)
 	// SweepKeys skips index ranges that were empty in an earlier scan (see [emptyRanges]), but a key
@@ -53,6 +54,7 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 		if !ok {
 			break
 		}
+
 		page, err := s.scanKeys(ctx, []indexRange{chunk}, limit, since, 0)
 		if err != nil {
 			return out, err
@@ -63,6 +65,7 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 		}
 		spent += max(page.took, recheckBudget/recheckChunks)
 	}
+
 	parts := s.emptyKeys.toScan(storage.Ref{Position: p.After})
 	page, err := s.scanKeys(ctx, parts, limit, since, s.emptyKeys.slowPage)
 	if err != nil {
@@ -71,12 +74,14 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 		}
 		return out, err
 	}
+
 	s.emptyKeys.recordPage(now, parts, page.newest, page.rows, page.next != 0, page.took)
 	s.keyUse.record(now, page.transaction, p.IdleFor)
 	out.Next = page.next
 	if end := parts[len(parts)-1].to; out.Next == 0 && end != maxRef {
 		out.Next = end.Position - 1
 	}
+
 	err = s.repairKeys(ctx, page, &out)
 	return out, err
 }
@@ -122,6 +127,7 @@ func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since i
 		SlowLookupUS: s.slowKeyLookup.Microseconds(),
 		SlowPageUS:   slowPage.Microseconds(),
 	}
+
 	reset := func() { out = keysPage{} }
 	err = s.read(ctx, "sweep keys", s.sql.KeyScan.each(args, reset, func(row *keyScanRow) error {
 		out.now = row.Now
@@ -132,6 +138,7 @@ func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since i
 		if out.took >= slowPage {
 			out.rows = core.Map(row.Scanned, func(id int64) storage.Ref { return storage.Ref{Position: id} })
 		}
+
 		switch {
 		case row.KeyID == 0:
 		case row.IsGroup:
@@ -169,14 +176,17 @@ func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.Swee
 		if err != nil {
 			return &storage.StepError{Step: "keys", Err: err}
 		}
+
 		out.Removed += removed
 		out.Ready = core.Union(out.Ready, t.ready...)
 	}
+
 	check := groupCheck{recount: recountLimit, unused: page.unusedGroups}
 	groups, err := s.outdatedGroups(ctx, page.groups, check)
 	if err != nil {
 		return &storage.StepError{Step: "keys", Err: err}
 	}
+
 	for batch := range slices.Chunk(groups, maxKeysPerTx) {
 		res, removed, err := s.repairGroups(ctx, batch, check)
 		if err != nil {
@@ -217,6 +227,7 @@ func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	next := int64(0)
 	for len(u.samples) > 0 && now.Sub(u.samples[0].at) >= idle {
 		next = u.samples[0].next

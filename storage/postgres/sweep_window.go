@@ -64,6 +64,7 @@ func (w *sweepWindow) end(ctx context.Context, search sweepSearch, took time.Dur
 	if err == nil {
 		w.searched = search.began
 	}
+
 	timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
 	if search.windowUS != nil || (err != nil && !timedOut) {
 		return
@@ -71,6 +72,7 @@ func (w *sweepWindow) end(ctx context.Context, search sweepSearch, took time.Dur
 	if timedOut {
 		took = rescanInterval
 	}
+
 	// A busy machine can stall any one search, whereas an old snapshot slows them all.
 	cost := min(took, w.took)
 	w.took = took

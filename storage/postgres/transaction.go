@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// What a message adds to a value of the sequence message_position.
+// A message's position is a value of the sequence message_position plus one of these offsets.
 const (
 	offsetUnkeyed int16 = 0
 	offsetKeyed   int16 = 1
@@ -58,7 +58,8 @@ type transaction struct {
 	since map[core.Key]time.Time
 	// joining holds, by position, the new messages that their batches may refuse.
 	joining map[int64]*storage.NewMessage
-	// cancelled holds the batches that an earlier run found cancelled. rerun reports a new one.
+	// cancelled holds the batches that an earlier run found cancelled. rerun is set if this run has
+	// found another, and the transaction must therefore run again.
 	cancelled map[core.Key]bool
 	rerun     bool
 	// due lists the batches whose callbacks must be released after the commit.
@@ -71,7 +72,7 @@ type transaction struct {
 	ready []int64
 	// headLocked reports that a locked message kept an ordering key from getting its correct head.
 	headLocked bool
-	// more reports that a key or batch has more work than one transaction does.
+	// more reports that a key or batch has more work than one transaction can do.
 	more bool
 	// nextWake is the earliest wake time that the transaction has stored for a group or a batch.
 	nextWake time.Time
@@ -91,6 +92,8 @@ func (s *Store) change(ctx context.Context, op string, build func(*transaction) 
 	if len(t.due) == 0 {
 		return t, nil
 	}
+
+	// The transaction is committed, so a failure from here on does not fail the call.
 	released, err := s.examineBatches(ctx, t.due)
 	if err != nil {
 		s.log.DebugContext(ctx, "cannot release callbacks; the key sweep will retry", "error", err)
@@ -99,7 +102,8 @@ func (s *Store) change(ctx context.Context, op string, build func(*transaction) 
 	return t, nil
 }
 
-// commit is the transaction of change.
+// commit is like change, but releases no callbacks. It runs the transaction again whenever a run
+// sets rerun.
 func (s *Store) commit(ctx context.Context, op string, build func(*transaction) []step) (*transaction, error) {
 	t := &transaction{Store: s}
 	for {
@@ -151,6 +155,7 @@ func (t *transaction) finishInsert(messages []storage.NewMessage) []step {
 	if !changesCounts(messages) {
 		return nil
 	}
+
 	// A replacement changes other messages, and a delay makes it necessary to read deferred members.
 	replacesOrWaits := func(m storage.NewMessage) bool {
 		return m.Replaces() || m.Delay > 0 || !m.AvailableTime.IsZero()
@@ -158,6 +163,7 @@ func (t *transaction) finishInsert(messages []storage.NewMessage) []step {
 	if len(t.cancelled) > 0 || slices.ContainsFunc(messages, replacesOrWaits) {
 		return []step{t.finish()}
 	}
+
 	for i := range messages {
 		m := &messages[i]
 		if m.InGroup() {
@@ -205,6 +211,7 @@ func (t *transaction) noteReported(text string) error {
 		if err := decoder.Decode(&c); err != nil {
 			return fmt.Errorf("decode the changes to groups and batches: %w", err)
 		}
+
 		flow := storage.DecodeFlow(c.Flow)
 		for range c.Count {
 			switch {

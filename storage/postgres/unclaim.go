@@ -34,6 +34,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			}
 		}
 	}
+
 	args := unclaimArgs{QueueID: p.QueueID, Positions: positions, Tokens: tokens, ClaimID: p.ClaimID}
 	var released unclaimRow
 	steps := []step{s.sql.Unclaim.one(args, &released), s.sql.RefundLive.exec(args), s.sql.RefundDead.exec(args)}
@@ -46,6 +47,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			return []step{s.sql.ReplaceCancel.exec(refsArgs{QueueIDs: queues, Positions: released.Replaced})}
 		}))
 	}
+
 	// The head of each ordering key is chosen again. If an earlier message of the key was redriven
 	// during the claim, it must be delivered first (O7).
 	if _, err := s.change(ctx, "unclaim", func(t *transaction) []step { return t.withKeys(keyed, 0, steps...) }); err != nil {

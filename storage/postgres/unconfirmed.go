@@ -44,6 +44,7 @@ type foundClaimRow struct {
 // and commits in one round trip, so only its tokens are known if the response is lost.
 func (s *Store) findUnconfirmed(p storage.ClaimParams, b *claimRequest, began time.Time) func(context.Context) ([]storage.ClaimOutcome, error) {
 	return func(ctx context.Context) (calls []storage.ClaimOutcome, err error) {
+		// The claim may not have committed yet, so first wait for the writers that are now running.
 		var writers []string
 		for range (retry.Policy{Delay: 5 * time.Millisecond, MaxDelay: 200 * time.Millisecond}).Attempts(ctx) {
 			running := s.sql.RunningWriters.one(writersArgs{Transactions: writers}, &writers)
@@ -54,6 +55,7 @@ func (s *Store) findUnconfirmed(p storage.ClaimParams, b *claimRequest, began ti
 				break
 			}
 		}
+
 		args := findClaimsArgs{QueueID: p.QueueID, Tokens: b.tokens, ElapsedUS: time.Since(began).Microseconds()}
 		reset := func() { calls = core.ServedCalls(len(p.Calls)) }
 		err = s.read(ctx, "find claims", s.sql.FindClaims.each(args, reset, func(row *foundClaimRow) error {

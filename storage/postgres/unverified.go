@@ -41,6 +41,7 @@ func (s *Store) checkCitus(ctx context.Context, faults *doctor.Startup) error {
 	if len(installed) == 0 {
 		return nil
 	}
+
 	tables, err := s.query(ctx, `SELECT c.relname FROM pg_catalog.pg_dist_partition p JOIN pg_class c ON c.oid = p.logicalrelid
 		WHERE c.relnamespace = to_regnamespace('queuebox') ORDER BY 1`)
 	for _, row := range tables {

@@ -48,6 +48,7 @@ func parseURL(raw string) (target, error) {
 	if err != nil || (u.Scheme != "postgres" && u.Scheme != "postgresql") {
 		return target{}, errURL
 	}
+
 	c, err := pgxpool.ParseConfig(u.String())
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		return target{}, fmt.Errorf("postgres: cannot read a certificate, key or service file: %w", pathErr)
@@ -55,6 +56,7 @@ func parseURL(raw string) (target, error) {
 	if err != nil {
 		return target{}, errURL
 	}
+
 	t := target{schema: sqlfile.DefaultSchema}
 	// pgx stores unrecognized URL parameters, including schema and pooler, in RuntimeParams. It sends
 	// every entry of that map to PostgreSQL as a session setting.
@@ -64,17 +66,20 @@ func parseURL(raw string) (target, error) {
 			return target{}, fmt.Errorf("postgres: %w", err)
 		}
 	}
+
 	t.pooler = poolerMode(settings["pooler"])
 	switch t.pooler {
 	case detectPooler, transactionPooler, sessionPooler:
 	default:
 		return target{}, fmt.Errorf("postgres: pooler=%q in the URL: want transaction or session, or omit it to detect a pooler", t.pooler)
 	}
+
 	delete(settings, "schema")
 	delete(settings, "pooler")
 	if err := cmp.Or(checkParameters(u.Query()), checkSettings(settings, t.schema)); err != nil {
 		return target{}, fmt.Errorf("postgres: %w", err)
 	}
+
 	if c.ConnConfig.ConnectTimeout == 0 {
 		c.ConnConfig.ConnectTimeout = connectTimeout
 	}
@@ -87,11 +92,13 @@ func parseURL(raw string) (target, error) {
 	if _, ok := c.ConnConfig.RuntimeParams["application_name"]; !ok {
 		c.ConnConfig.RuntimeParams["application_name"] = "queuebox"
 	}
+
 	// QueryExecModeExec works behind any pooler. In that mode results arrive as text, and pgx can
 	// parse timestamps only in ISO format. Setting DateStyle does not affect other clients, because
 	// poolers track it per client.
 	c.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
 	settings["DateStyle"] = "ISO"
+
 	otherHost := func(f *pgconn.FallbackConfig) bool { return f.Host != c.ConnConfig.Host || f.Port != c.ConnConfig.Port }
 	if c.ConnConfig.ValidateConnect != nil || slices.ContainsFunc(c.ConnConfig.Fallbacks, otherHost) {
 		c.ConnConfig.ValidateConnect = requireWritable
@@ -132,6 +139,7 @@ func checkSettings(settings map[string]string, schema sqlfile.Schema) error {
 	for _, option := range optionSetting.FindAllStringSubmatch(settings["options"], -1) {
 		all[strings.ReplaceAll(option[1], "-", "_")] = option[2]
 	}
+
 	for name, value := range all {
 		name = strings.ToLower(name)
 		switch {
@@ -157,6 +165,7 @@ func (t target) reloader(raw string, current func() string, log *slog.Logger) *c
 		if err != nil {
 			return target{}, err
 		}
+
 		// A service file can also name the host, and the database defaults to the user's name.
 		c := next.config.ConnConfig
 		if c.Host != first.Host || c.Port != first.Port || c.Database != first.Database {

@@ -94,11 +94,13 @@ func (s *Store) startVacuum() {
 			cancel()
 			<-done
 		}
+
 		go func() {
 			defer close(done)
 			v := newVacuumer()
 			tick := time.NewTicker(vacuumInterval)
 			defer tick.Stop()
+
 			for acquired := int64(-vacuumCalls); ; {
 				select {
 				case <-ctx.Done():
@@ -108,6 +110,7 @@ func (s *Store) startVacuum() {
 				if s.pool.Stat().AcquireCount() < acquired+vacuumCalls {
 					continue
 				}
+
 				_, err := s.vacuum(ctx, v, vacuumRows)
 				acquired = s.pool.Stat().AcquireCount()
 				if ctx.Err() != nil {
@@ -149,6 +152,7 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 	if err != nil {
 		return nil, err
 	}
+
 	s.vacuums.add(func(st *storage.VacuumStats) {
 		st.Tables = len(tables)
 		st.Dead = 0
@@ -158,10 +162,12 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 			st.OldestSnapshot = max(st.OldestSnapshot, seconds(t.SnapshotAge))
 		}
 	})
+
 	if len(tables) == 0 && !v.denied {
 		s.log.InfoContext(ctx, "the role cannot vacuum the queuebox tables; relying on autovacuum; see docs/reference/postgres.md")
 	}
 	v.denied = len(tables) == 0
+
 	now := time.Now //nolint:forbidigo // Only schedules local work; never compared with database time.
 	for _, t := range tables {
 		fewDead := t.Dead < rows || float64(t.Dead) < vacuumShare*float64(t.Live)
@@ -172,6 +178,7 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 			s.warnOfSnapshot(ctx, v, t, now())
 			continue // the oldest snapshot is unchanged, so VACUUM would remove nothing
 		}
+
 		start := now()
 		err := s.vacuumTable(ctx, t.Name)
 		took := now().Sub(start)
@@ -190,6 +197,7 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 			}
 			return done, err
 		}
+
 		left, err := s.vacuumDue(ctx, []string{t.Name})
 		if err != nil {
 			return done, err
@@ -204,6 +212,7 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 				st.Last = now()
 			}
 		})
+
 		s.updateBackoff(ctx, v, t, ineffective, now())
 		done = append(done, t.Name)
 		s.log.DebugContext(ctx, "vacuumed", "table", string(s.schema)+"."+t.Name, "dead", t.Dead, "live", t.Live, "took", took, "ineffective", ineffective)
@@ -219,6 +228,7 @@ func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, in
 		v.ineffective[t.Name] = 0
 		return
 	}
+
 	v.ineffective[t.Name]++
 	s.warnOfSnapshot(ctx, v, t, now)
 	if !t.SeesAllSessions {
@@ -241,6 +251,7 @@ func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t tableStats, n
 	if recent || justWarned {
 		return
 	}
+
 	v.warned = now
 	attributes := []any{"table", string(s.schema) + "." + t.Name, "dead", t.Dead, "sees_all_sessions", t.SeesAllSessions}
 	if t.SnapshotAge > 0 {
