@@ -786,9 +786,11 @@ BEGIN
     END IF;
     SELECT m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.replaced INTO held
     FROM queuebox.message m
+    -- Fence: id, state and token. The lease is checked below, once the row is locked.
     WHERE m.queue_id = c.claim_queue AND m.position = c.claim_position AND m.state = {{state.processing}} AND m.token = c.claim_uuid
     FOR UPDATE;
     settle_time := clock_timestamp();
+    -- Fence: the row was found, and its lease has not ended by a clock reading from after the lock.
     IF (FOUND AND held.lease_end > settle_time) IS NOT TRUE THEN
         RETURN;
     END IF;

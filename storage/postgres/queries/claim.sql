@@ -22,6 +22,8 @@
 -- part: deliverable
 -- True if message m has no live lease and may be delivered again (C6, C18, E7, S14). Only the
 -- sweep ends the claim on a message of a group, which must be admitted again (G3).
+--
+-- Fence: state and lease. A claim takes a processing message only after its lease has ended.
 (m.state = {{state.pending}} OR (m.state = {{state.processing}} AND m.lease_end <= clock_timestamp() AND m.group_key IS NULL))
   AND NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
   AND (m.expire_time IS NULL OR m.expire_time > clock_timestamp())
@@ -213,6 +215,7 @@ written AS (
     UPDATE queuebox.message m
     SET stage = {{stage.ready}},
         state = CASE WHEN t.call IS NULL THEN m.state ELSE {{state.processing}} END,
+        -- Fence: a new token, so that no earlier claim on the message passes the token check.
         token = CASE WHEN t.call IS NULL THEN m.token ELSE (:tokens::uuid[])[t.rank] END,
         lease_end = CASE WHEN t.call IS NULL THEN m.lease_end
             ELSE t.now + least((:leases_us::bigint[])[t.call], (SELECT g.max_attempt_us FROM gate g))
@@ -348,6 +351,7 @@ picked AS MATERIALIZED (
 leased AS (
     UPDATE queuebox.message m
     SET stage = {{stage.ready}}, state = {{state.processing}},
+        -- Fence: a new token, so that no earlier claim on the message passes the token check.
         token = (:tokens::uuid[])[t.rank],
         lease_end = t.now + least((:leases_us::bigint[])[(:call_of_rank::integer[])[t.rank]], t.max_attempt_us)
             * interval '1 microsecond',

@@ -37,6 +37,7 @@ ORDER BY held.ord
 LATERAL (SELECT m.* FROM queuebox.message m WHERE m.queue_id = c.queue_id AND m.position = held.position LIMIT 1) m
 
 -- part: still_held
+-- Fence: state, token and lease. The fragment held_message has matched the id.
 CASE WHEN m.token = held.token THEN m.state = {{state.processing}} AND m.lease_end > clock_timestamp() ELSE false END
 
 -- name: unclaim
@@ -61,6 +62,7 @@ locked AS MATERIALIZED (
     FROM unnest(:positions::bigint[], :tokens::uuid[]) AS u (position, token)
     CROSS JOIN LATERAL (
         SELECT m.queue_id, m.position FROM queuebox.message m
+        -- Fence: id, state and token. The lease is not checked, because no worker received it.
         WHERE m.queue_id = :queue_id AND m.position = u.position
           AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
         FOR UPDATE NOWAIT
@@ -125,6 +127,7 @@ WITH locked AS MATERIALIZED (
     FROM unnest(:positions::bigint[], :tokens::uuid[]) AS u (position, token)
     CROSS JOIN LATERAL (
         SELECT m.queue_id, m.position FROM queuebox.{{$table}} m
+        -- Fence: id and token. The claim has ended, so its token must be in the attempt history.
         WHERE m.queue_id = :queue_id::bigint AND m.position = u.position AND u.token IN ({{expired_tokens}})
         FOR UPDATE NOWAIT
     ) l

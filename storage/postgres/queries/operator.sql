@@ -73,6 +73,7 @@ WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.token, m.lease_end, m.expire_time, m.attempt, m.max_attempts,
         m.cancel_requested, m.worker_id, m.stage, m.claim_time
     FROM queuebox.message m
+    -- Fence: the id. The other checks follow below, once the row is locked.
     WHERE m.queue_id = :queue_id::bigint AND m.position = :position::bigint AND m.create_time = :create_time::timestamptz
     FOR UPDATE
 ),
@@ -82,6 +83,7 @@ timed AS MATERIALIZED (
 ),
 decided AS MATERIALIZED (
     SELECT t.*,
+        -- Fence: state and lease. An operator has no token, so the claim time identifies the claim.
         (CASE WHEN t.state <> {{state.processing}} OR t.lease_end <= t.now OR t.stage = {{stage.parked}} THEN NULL
             WHEN t.claim_time IS DISTINCT FROM :claim_time::timestamptz THEN NULL
             WHEN t.cancel_requested THEN {{outcome.cancelled}}

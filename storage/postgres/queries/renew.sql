@@ -16,6 +16,7 @@ WITH locked AS MATERIALIZED (
             :checkpoints::bytea[], :checkpoint_sequences::bigint[], :progress::text[])
         WITH ORDINALITY AS u (queue_id, position, token, lease_us, max_us, max_attempt_us,
             checkpoint_data, checkpoint_sequence, progress, ord)
+    -- Fence: id, state and token. The lease is checked below, once the row is locked.
     JOIN queuebox.message m ON {{join_message "u"}}
         AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
@@ -30,6 +31,7 @@ wanted AS MATERIALIZED (
             WHEN l.max_us > 0 THEN least(l.lease_ms::bigint * 1000, l.max_us)
             ELSE l.lease_ms::bigint * 1000 END AS lease_us
     FROM timed l
+    -- Fence: the lease has not ended, by a clock reading from after the lock.
     WHERE l.lease_end > l.now
 ),
 renewed AS (
@@ -88,6 +90,7 @@ m.wire_bytes + coalesce(octet_length({{$item}}.new_checkpoint) - coalesce(octet_
 SELECT u.ord, m.cancel_requested
 FROM unnest(:queue_ids::bigint[], :positions::bigint[], :tokens::uuid[]) WITH ORDINALITY
     AS u (queue_id, position, token, ord)
+-- Fence: id, state and token. This only reports on claims, and does not check the lease.
 LEFT JOIN queuebox.message m ON {{join_message "u"}}
     AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
 WHERE m.position IS NULL OR {{must_stop}}

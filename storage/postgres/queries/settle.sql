@@ -1,4 +1,26 @@
--- Ends claims. Each write is fenced by the id, state, token and lease of its message.
+-- Ends claims. Each write is fenced by the id, state, token and lease of its message. In essence,
+-- a completion is:
+--
+--   WITH locked AS (
+--       SELECT ctid, lease_end FROM message
+--       WHERE queue_id = QUEUE AND position = POSITION AND state = PROCESSING AND token = TOKEN
+--       FOR UPDATE SKIP LOCKED),
+--   removed AS (
+--       DELETE FROM message m USING locked
+--       WHERE m.ctid = locked.ctid AND locked.lease_end > clock_timestamp()
+--       RETURNING m.*)
+--   INSERT INTO completed SELECT * FROM removed
+--
+-- The other settlements pass the same fence. They then move the message to the dead table, or make
+-- it pending again.
+--
+-- The statement has four forms:
+--   - settle applies any settlement, and skips locked rows.
+--   - settle_wait waits for locked rows instead.
+--   - complete is faster, and applies only completions without a result or an error.
+--   - complete_keyed also makes the next message of each ordering key claimable.
+--
+-- A client transaction calls the function queuebox.settle of the migration instead.
 
 -- name: settle
 -- Applies a batch of settlements, passed as parallel arrays with one element per settlement. It
@@ -14,6 +36,7 @@ WITH locked AS MATERIALIZED (
     FROM unnest(:queue_ids::bigint[], :positions::bigint[], :tokens::uuid[],
             :actions::smallint[], :delays_us::bigint[], :errors::text[], :reason_codes::text[], :results::bytea[])
         WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result, ord)
+    -- Fence: id, state and token. The lease is checked below, once the row is locked.
     JOIN queuebox.message m ON {{join_message "u"}}
         AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
@@ -41,6 +64,7 @@ checked AS MATERIALIZED (
             WHEN t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN {{reason.attempts_exhausted}}
             ELSE {{reason.none}} END AS dead_reason
     FROM timed t
+    -- Fence: the lease has not ended, by a clock reading from after the lock.
     WHERE t.lease_end > t.now
     ORDER BY t.queue_id, t.position, t.ord
 ),
@@ -153,6 +177,7 @@ WITH locked AS MATERIALIZED (
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.lease_end
         FROM queuebox.message m
+        -- Fence: id, state and token. The lease is checked below, once the row is locked.
         WHERE m.queue_id = u.queue_id AND m.position = u.position
           AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
         FOR UPDATE SKIP LOCKED
@@ -160,6 +185,7 @@ WITH locked AS MATERIALIZED (
 ),
 -- count(*) forces all locks to be taken before the clock is read.
 checked AS MATERIALIZED (
+    -- Fence: the lease has not ended, by a clock reading from after the lock.
     SELECT c.now, ARRAY(SELECT l.tid FROM locked l WHERE l.lease_end > c.now) AS tids
     FROM (SELECT clock_timestamp() AS now FROM (SELECT count(*) FROM locked) all_locks OFFSET 0) c
 ),
