@@ -248,7 +248,7 @@ func (c *session) finish(
 	}
 	err = c.pipeline(ctx, slices.Concat(
 		c.writeSteps(qFinishHistory, history), c.writeSteps(qFinishComplete, completed), c.writeSteps(qFinishDead, dead),
-		c.writeSteps(qMessageDelete, finished), c.writeSteps(qFinishRetry, retried, arg("now", c.s.engine.Values.Time(res.Now))),
+		c.writeSteps(qMessageDelete, finished), c.writeSteps(qFinishRetry, retried, arg("now", c.store.engine.Values.Time(res.Now))),
 	)...)
 	if err == nil {
 		err = c.awaitSlots(ctx, pending...)

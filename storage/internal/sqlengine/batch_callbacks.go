@@ -89,7 +89,7 @@ func (c *session) lockCallbacks(ctx context.Context, key core.Key) (callbacks []
 	if b == nil || !b.Due() {
 		return nil, nil
 	}
-	ids, err := c.queryIDs(ctx, qCallbackFind, arg("queue_id", key.QueueID), arg("name", c.s.engine.Values.Name(key.Name)),
+	ids, err := c.queryIDs(ctx, qCallbackFind, arg("queue_id", key.QueueID), arg("name", c.store.engine.Values.Name(key.Name)),
 		arg("strict", !b.HoldsStrict()), arg("limit", maxReleased))
 	if err != nil || len(ids) == 0 {
 		return nil, err

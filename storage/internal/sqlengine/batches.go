@@ -84,7 +84,7 @@ func (c *session) createBatches(ctx context.Context, records batchRecords, keys 
 		return nil
 	}
 	err := c.pipeline(ctx, expectStep(qBatchAdd, len(keys), c.names(keys)), records.readStep(c, qBatchLock, keys...))
-	if err != nil && c.s.runner.Duplicate(err) {
+	if err != nil && c.store.runner.Duplicate(err) {
 		return ErrConflict
 	}
 	return err
@@ -100,7 +100,7 @@ func (c *session) saveBatches(ctx context.Context, records batchRecords) error {
 			return err
 		}
 		rows = append(rows, []any{
-			key.QueueID, c.s.engine.Values.NameText(key.Name), b.Unfinished, b.Outcome.Completed, b.Outcome.Dead, b.Outcome.Cancelled,
+			key.QueueID, c.store.engine.Values.NameText(key.Name), b.Unfinished, b.Outcome.Completed, b.Outcome.Dead, b.Outcome.Cancelled,
 			b.Callbacks, b.Strict, b.Holds, flag(b.Released), flag(b.Cancelled), flag(b.Accepted), optionalTime(b.WakeTime), string(queues),
 		})
 	}
@@ -122,7 +122,7 @@ func (c *session) incomingMembers(ctx context.Context, key core.Key, record *cor
 	if record != nil && record.Released {
 		q = qBatchInherited
 	}
-	err = c.one(ctx, q, args(arg("queue_id", key.QueueID), arg("name", c.s.engine.Values.Name(key.Name)), arg("limit", limit)), &n)
+	err = c.one(ctx, q, args(arg("queue_id", key.QueueID), arg("name", c.store.engine.Values.Name(key.Name)), arg("limit", limit)), &n)
 	return n, err
 }
 
@@ -171,8 +171,8 @@ func (c *session) updateBatches(ctx context.Context) (txAction, error) {
 func (b *batch) checkBatches(ctx context.Context, records batchRecords, created []core.Key) error {
 	unknown := map[core.Key]bool{}
 	for _, key := range created {
-		if !b.c.batches[key].Joins() {
-			n, err := b.c.incomingMembers(ctx, key, nil, 1)
+		if !b.session.batches[key].Joins() {
+			n, err := b.session.incomingMembers(ctx, key, nil, 1)
 			if err != nil {
 				return err
 			}
@@ -217,7 +217,7 @@ func (b *batch) cancelInherited(ctx context.Context) error {
 		return nil
 	}
 	records := batchRecords{}
-	if err := b.c.pipeline(ctx, records.readStep(b.c, qBatchRead, core.SortKeys(keys)...)); err != nil {
+	if err := b.session.pipeline(ctx, records.readStep(b.session, qBatchRead, core.SortKeys(keys)...)); err != nil {
 		return err
 	}
 	var moves []deadMove
@@ -228,7 +228,7 @@ func (b *batch) cancelInherited(ctx context.Context) error {
 			moves = append(moves, b.end(i, storage.StateCancelled, storage.DeadReasonNone))
 		}
 	}
-	return b.c.moveToDead(ctx, b.now, moves)
+	return b.session.moveToDead(ctx, b.now, moves)
 }
 
 // GetBatch implements storage.Batches. It takes the record's lock only if the batch changes while it
@@ -263,7 +263,7 @@ func (c *session) readBatch(ctx context.Context, ref storage.BatchRef) (out stor
 	}
 	var incoming int64
 	if !home.has(key.QueueID) {
-		v := c.s.engine.Values
+		v := c.store.engine.Values
 		params := args(arg("queue", v.Name(ref.Queue)), arg("name", v.Name(ref.Key)), arg("limit", storage.DefaultCountLimit))
 		err := c.one(ctx, qBatchIncomingByName, params, &incoming)
 		if err == nil && incoming == 0 {

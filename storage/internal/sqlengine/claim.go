@@ -42,7 +42,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	if s.db == nil {
 		p.Gate = nil // concurrent claims share the transaction of a single writer
 	}
-	k := &claimer{p: p}
+	k := &claimer{params: p}
 	err := s.joinShared(ctx, k)
 	for n := 0; err == nil && !k.served && n < maxClaimAttempts; n++ {
 		err = p.Alone(func() error { return s.claimOnce(ctx, k) })
@@ -70,8 +70,8 @@ func (s *Store) claimOnce(ctx context.Context, k *claimer) error {
 	probed := *k
 	err := s.write(ctx, "claim", func(c *session) (txAction, error) {
 		*k = probed
-		k.c = c
-		k.res.Calls = core.ServedCalls(len(k.p.Calls))
+		k.session = c
+		k.res.Calls = core.ServedCalls(len(k.params.Calls))
 		return k.run(ctx)
 	})
 	k.served = !k.idConflict
@@ -81,9 +81,9 @@ func (s *Store) claimOnce(ctx context.Context, k *claimer) error {
 // claimer holds the working state of a Store.Claim call. The state is reset if the call starts
 // over.
 type claimer struct {
-	c   *session
-	p   storage.ClaimParams
-	res storage.ClaimResult
+	session *session
+	params  storage.ClaimParams
+	res     storage.ClaimResult
 	// served reports that res is final, and selected lists the messages that it leases.
 	served   bool
 	selected []candidate
@@ -148,14 +148,14 @@ func segments(cursors []storage.ScanCursor) []segment {
 }
 
 // probe checks, without locking, whether the queue has claimable messages and whether any request
-// repeats an earlier claim id. It also fills in k.res, so that Claim can return without a
+// repeats an earlier claim id. It also fills in c.res, so that Claim can return without a
 // transaction if there is nothing to do.
-func (k *claimer) probe(ctx context.Context, c *session) error {
-	p := k.p
-	*k = claimer{c: c, p: p}
-	k.res.Calls = core.ServedCalls(len(p.Calls))
-	v := c.s.engine.Values
-	ids := c.namedList("claim_ids", k.claimIDs(nil))
+func (c *claimer) probe(ctx context.Context, sess *session) error {
+	p := c.params
+	*c = claimer{session: sess, params: p}
+	c.res.Calls = core.ServedCalls(len(p.Calls))
+	v := sess.store.engine.Values
+	ids := sess.namedList("claim_ids", c.claimIDs(nil))
 	parts := segments(p.ScanFrom)
 	// Check parts[0] and parts[1] together, so that a queue with one priority needs only one
 	// statement. parts[1] starts at the first scan cursor, and parts[0] covers all higher priorities.
@@ -171,13 +171,13 @@ func (k *claimer) probe(ctx context.Context, c *session) error {
 			inFlight    int32
 			perSecond   float64
 		)
-		err := c.one(
+		err := sess.one(
 			ctx, qClaimPoll,
 			args(
 				arg("queue_id", p.QueueID), arg("first_neg_priority", first), arg("last_neg_priority", part.last),
 				arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), ids,
 			),
-			&k.res.Now, &k.paused, &inFlight, &perSecond, &k.maxAttemptUS, &k.maxAttempts, &next, &negPriority, &ready, &known,
+			&c.res.Now, &c.paused, &inFlight, &perSecond, &c.maxAttemptUS, &c.maxAttempts, &next, &negPriority, &ready, &known,
 		)
 		if errors.Is(err, sql.ErrNoRows) {
 			return storage.ErrQueueNotFound
@@ -185,20 +185,20 @@ func (k *claimer) probe(ctx context.Context, c *session) error {
 		if err != nil {
 			return err
 		}
-		k.res.Now = k.res.Now.UTC()
-		k.noteDelayed(next)
-		k.hasReplay = known > 0
-		k.limited = inFlight > 0 || perSecond > 0
+		c.res.Now = c.res.Now.UTC()
+		c.noteDelayed(next)
+		c.hasReplay = known > 0
+		c.limited = inFlight > 0 || perSecond > 0
 		if negPriority.Valid {
 			if negPriority.Int64 < part.negPriority {
 				n = 0
 			}
-			k.from = slices.Clone(parts[n:])
-			k.from[0].negPriority = negPriority.Int64
-			k.from[0].ready = ready.Time
+			c.from = slices.Clone(parts[n:])
+			c.from[0].negPriority = negPriority.Int64
+			c.from[0].ready = ready.Time
 			break
 		}
-		if k.paused {
+		if c.paused {
 			break
 		}
 	}
@@ -206,23 +206,23 @@ func (k *claimer) probe(ctx context.Context, c *session) error {
 }
 
 // run is the body of the claim transaction.
-func (k *claimer) run(ctx context.Context) (txAction, error) {
-	hasWork := !k.paused && (k.due || k.from != nil)
-	if err := k.serialize(ctx, hasWork); err != nil {
+func (c *claimer) run(ctx context.Context) (txAction, error) {
+	hasWork := !c.paused && (c.due || c.from != nil)
+	if err := c.serialize(ctx, hasWork); err != nil {
 		return rollback, err
 	}
-	wrote, err := k.replay(ctx)
+	wrote, err := c.replay(ctx)
 	if err != nil {
 		return rollback, err
 	}
-	want := core.Wanted(k.p.Calls, k.res.Calls)
+	want := core.Wanted(c.params.Calls, c.res.Calls)
 	if !hasWork || want == 0 {
 		return txAction(wrote), nil
 	}
 	allowed := want
 	var l *allowance
-	if k.limited {
-		if l, err = k.c.readAllowance(ctx, k.p.QueueID, want); err != nil {
+	if c.limited {
+		if l, err = c.session.readAllowance(ctx, c.params.QueueID, want); err != nil {
 			return rollback, err
 		}
 		allowed, wrote = l.allowed, wrote || l.wrote
@@ -231,28 +231,28 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 		}
 	}
 	if allowed > 0 {
-		k.reserveClaimIDs()
+		c.reserveClaimIDs()
 	}
-	selected, err := k.selectCandidates(ctx, allowed)
-	if err != nil || k.idConflict {
+	selected, err := c.selectCandidates(ctx, allowed)
+	if err != nil || c.idConflict {
 		return rollback, err
 	}
-	claimed := k.assign(selected)
+	claimed := c.assign(selected)
 	var steps []step
-	if k.due && len(selected) < want {
-		steps = append(steps, k.nextReadyStep())
+	if c.due && len(selected) < want {
+		steps = append(steps, c.nextReadyStep())
 	}
 	// A claim_call row was inserted in advance for each new claim id. Before committing, fill in
 	// those rows, or delete them for requests that received no messages.
-	wrote = wrote || k.moved || len(selected) > 0
+	wrote = wrote || c.moved || len(selected) > 0
 	if allowed > 0 && wrote {
-		steps = append(steps, k.recordCalls()...)
+		steps = append(steps, c.recordCalls()...)
 	}
-	if err := k.c.lease(ctx, []*claimer{k}, steps); err != nil {
+	if err := c.session.lease(ctx, []*claimer{c}, steps); err != nil {
 		return rollback, err
 	}
 	if l != nil {
-		if err := l.spend(ctx, claimed, &k.res); err != nil {
+		if err := l.spend(ctx, claimed, &c.res); err != nil {
 			return rollback, err
 		}
 	}
@@ -263,27 +263,27 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 // makes the next statement take Engine.ClaimLock, if the engine has one. If a request repeats an
 // earlier claim id and the queue has an in-flight or rate limit, it also locks the queue's
 // claim_limit row. It takes no lock if there is nothing to claim.
-func (k *claimer) serialize(ctx context.Context, hasWork bool) error {
+func (c *claimer) serialize(ctx context.Context, hasWork bool) error {
 	if !hasWork {
 		return nil
 	}
-	if lock := k.c.s.engine.ClaimLock; lock != nil {
-		k.c.conn = poolConn{k.c.s, lock(k.c.querier(), k.p.QueueID)}
+	if lock := c.session.store.engine.ClaimLock; lock != nil {
+		c.session.conn = poolConn{c.session.store, lock(c.session.querier(), c.params.QueueID)}
 	}
-	if k.limited && k.hasReplay {
-		_, _, err := k.c.lockLimit(ctx, k.p.QueueID)
+	if c.limited && c.hasReplay {
+		_, _, err := c.session.lockLimit(ctx, c.params.QueueID)
 		return err
 	}
 	return nil
 }
 
 // nextReadyStep reads the earliest ready time among the messages that are still delayed.
-func (k *claimer) nextReadyStep() step {
-	k.res.NextReady = time.Time{}
-	list := args(arg("queue_id", k.p.QueueID), arg("now", k.c.s.engine.Values.Time(k.res.Now)))
+func (c *claimer) nextReadyStep() step {
+	c.res.NextReady = time.Time{}
+	list := args(arg("queue_id", c.params.QueueID), arg("now", c.session.store.engine.Values.Time(c.res.Now)))
 	return queryStep(qClaimNext, list, func(rows Row) error {
-		err := rows.Scan(&k.res.NextReady)
-		k.res.NextReady = k.res.NextReady.UTC()
+		err := rows.Scan(&c.res.NextReady)
+		c.res.NextReady = c.res.NextReady.UTC()
 		return err
 	})
 }
@@ -315,16 +315,16 @@ func compareCandidates(x, y candidate) int {
 // up to limit. It considers both the ready set (the index that claims scan) and delayed messages
 // whose delay has elapsed. It moves such delayed messages to the ready set if it does not select
 // them.
-func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate, error) {
+func (c *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate, error) {
 	if limit == 0 {
 		return nil, nil
 	}
-	candidates, moreDue, err := k.lockDue(ctx, max(limit, dueBatch))
-	if err != nil || k.idConflict {
+	candidates, moreDue, err := c.lockDue(ctx, max(limit, dueBatch))
+	if err != nil || c.idConflict {
 		return nil, err
 	}
-	ready, err := k.lockReady(ctx, limit)
-	if err != nil || k.idConflict {
+	ready, err := c.lockReady(ctx, limit)
+	if err != nil || c.idConflict {
 		return nil, err
 	}
 	candidates = append(candidates, ready...)
@@ -332,7 +332,7 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 	var selected, unselected []candidate
 	truncated := false
 	for _, m := range candidates {
-		if m.claimable && !truncated && len(selected) < limit && k.size.Add(&k.p, m.wireBytes, m.payloadBytes) {
+		if m.claimable && !truncated && len(selected) < limit && c.size.Add(&c.params, m.wireBytes, m.payloadBytes) {
 			selected = append(selected, m)
 			continue
 		}
@@ -341,29 +341,29 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 			unselected = append(unselected, m)
 		}
 	}
-	k.res.DueEnd = !moreDue
-	k.res.More = len(ready) >= limit || moreDue || truncated
-	k.res.End = !k.res.More && len(unselected) == 0
-	return selected, k.moveDue(ctx, unselected)
+	c.res.DueEnd = !moreDue
+	c.res.More = len(ready) >= limit || moreDue || truncated
+	c.res.End = !c.res.More && len(unselected) == 0
+	return selected, c.moveDue(ctx, unselected)
 }
 
-// lockReady locks and returns up to limit claimable messages from the index ranges in k.from. If it
+// lockReady locks and returns up to limit claimable messages from the index ranges in c.from. If it
 // finds messages that need requeueing, it moves them to the back of the queue and scans again (C9).
 // Once core.MayRequeue returns false, lockReady returns those messages without moving them.
-func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, err error) {
-	v := k.c.s.engine.Values
-	for parts, rounds := k.from, 0; len(parts) > 0 && len(ready) < limit; {
+func (c *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, err error) {
+	v := c.session.store.engine.Values
+	for parts, rounds := c.from, 0; len(parts) > 0 && len(ready) < limit; {
 		var found []candidate
 		part := parts[0]
-		err := k.lock(ctx, qClaimLock, &found, args(
-			arg("queue_id", k.p.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), arg("last_neg_priority", part.last),
+		err := c.lock(ctx, qClaimLock, &found, args(
+			arg("queue_id", c.params.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), arg("last_neg_priority", part.last),
 			arg("limit", int64(limit-len(ready))),
 		))
-		if err != nil || k.idConflict {
+		if err != nil || c.idConflict {
 			return nil, err
 		}
-		if core.MayRequeue(rounds, k.res.Requeued) && slices.ContainsFunc(found, func(m candidate) bool { return !m.claimable }) {
-			if err := k.requeue(ctx, part); err != nil {
+		if core.MayRequeue(rounds, c.res.Requeued) && slices.ContainsFunc(found, func(m candidate) bool { return !m.claimable }) {
+			if err := c.requeue(ctx, part); err != nil {
 				return nil, err
 			}
 			rounds++
@@ -381,11 +381,11 @@ func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, 
 // requeue finds messages with expired leases near the start of part. It sets their ready time to
 // the current time, which puts them behind the messages that are already waiting. It skips rows
 // that another transaction has locked.
-func (k *claimer) requeue(ctx context.Context, part segment) error {
+func (c *claimer) requeue(ctx context.Context, part segment) error {
 	var ids []int64
 	positions := map[int64]int64{}
-	err := k.c.each(ctx, qClaimUnleased, args(
-		arg("queue_id", k.p.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", k.c.s.engine.Values.Time(part.ready)),
+	err := c.session.each(ctx, qClaimUnleased, args(
+		arg("queue_id", c.params.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", c.session.store.engine.Values.Time(part.ready)),
 		arg("last_neg_priority", part.last), arg("limit", int64(core.RequeueWindow)),
 	), func(rows Row) error {
 		var (
@@ -402,34 +402,34 @@ func (k *claimer) requeue(ctx context.Context, part segment) error {
 	if err != nil {
 		return err
 	}
-	locked, now, err := k.c.tryLockMessages(ctx, ids)
+	locked, now, err := c.session.tryLockMessages(ctx, ids)
 	var list [][]any
 	for _, id := range ids {
 		if row := locked[id]; row.free && row.stage == stageReady {
 			list = append(list, []any{id, jsonTime(now)})
-			k.res.Requeued = append(k.res.Requeued, positions[id])
+			c.res.Requeued = append(c.res.Requeued, positions[id])
 		}
 	}
 	if err != nil || len(list) == 0 {
 		return err
 	}
-	k.moved = true
-	return k.c.execExpect(ctx, qClaimMove, len(list), k.c.list(list))
+	c.moved = true
+	return c.session.execExpect(ctx, qClaimMove, len(list), c.session.list(list))
 }
 
 // lock runs a query that locks messages and appends them to *into. The first call also inserts the
-// new claim ids. If a claim id already exists, lock sets k.idConflict and the caller must roll
+// new claim ids. If a claim id already exists, lock sets c.idConflict and the caller must roll
 // back.
-func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list []Arg) error {
-	reservations := k.reservations
-	k.reservations = nil
-	err := k.c.pipeline(ctx, append(reservations, queryStep(q, list, func(rows Row) error {
+func (c *claimer) lock(ctx context.Context, q statement, into *[]candidate, list []Arg) error {
+	reservations := c.reservations
+	c.reservations = nil
+	err := c.session.pipeline(ctx, append(reservations, queryStep(q, list, func(rows Row) error {
 		m, err := scanCandidate(rows)
 		*into = append(*into, m)
 		return err
 	}))...)
-	if err != nil && len(reservations) > 0 && k.c.s.runner.Duplicate(err) {
-		k.idConflict = true
+	if err != nil && len(reservations) > 0 && c.session.store.runner.Duplicate(err) {
+		c.idConflict = true
 		return nil
 	}
 	return err
@@ -437,8 +437,8 @@ func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list
 
 // assign distributes the selected messages among the batch's Claim requests, in request order. The
 // returned claims identify the message and any previous worker; the lease method fills in the rest.
-func (k *claimer) assign(selected []candidate) []storage.Claimed {
-	k.selected = selected
+func (c *claimer) assign(selected []candidate) []storage.Claimed {
+	c.selected = selected
 	claimed := make([]storage.Claimed, len(selected))
 	for i, m := range selected {
 		claimed[i].Message.Ref.Position = core.PositionOf(m.id, m.keyed)
@@ -447,9 +447,9 @@ func (k *claimer) assign(selected []candidate) []storage.Claimed {
 		_, _ = rand.Read(claimed[i].Token[:]) // never fails
 	}
 	rest := claimed
-	for i, call := range k.p.Calls {
-		if n := min(call.Max, len(rest)); n > 0 && k.res.Calls[i].Status == storage.ClaimServed {
-			k.res.Calls[i].Messages = rest[:n:n]
+	for i, call := range c.params.Calls {
+		if n := min(call.Max, len(rest)); n > 0 && c.res.Calls[i].Status == storage.ClaimServed {
+			c.res.Calls[i].Messages = rest[:n:n]
 			rest = rest[n:]
 		}
 	}
@@ -460,7 +460,7 @@ func (k *claimer) assign(selected []candidate) []storage.Claimed {
 // messages into their results. The statements in extra are sent together with the lease update.
 func (c *session) lease(ctx context.Context, claimers []*claimer, extra []step) error {
 	var (
-		v      = c.s.engine.Values
+		v      = c.store.engine.Values
 		steps  []step
 		leases [][]any
 		ids    []int64
@@ -472,13 +472,13 @@ func (c *session) lease(ctx context.Context, claimers []*claimer, extra []step) 
 			if out.Status != storage.ClaimServed {
 				continue
 			}
-			lease := ceilDuration(core.FirstLease(k.p.Calls[i].Lease, microseconds(k.maxAttemptUS)))
+			lease := ceilDuration(core.FirstLease(k.params.Calls[i].Lease, microseconds(k.maxAttemptUS)))
 			for n := range out.Messages {
 				m := &out.Messages[n]
 				id := core.IDOf(m.Message.Ref.Position)
 				ids = append(ids, id)
 				unread[m.Token] = m
-				leases = append(leases, []any{id, v.TokenText(m.Token), lease.Microseconds(), k.p.Calls[i].WorkerID, k.maxAttempts})
+				leases = append(leases, []any{id, v.TokenText(m.Token), lease.Microseconds(), k.params.Calls[i].WorkerID, k.maxAttempts})
 			}
 		}
 	}
@@ -502,22 +502,22 @@ func (c *session) lease(ctx context.Context, claimers []*claimer, extra []step) 
 
 // moveSelected returns a step that moves the delayed messages among selected to the ready set. It
 // returns nil if there are none, or if claim_lease moves them.
-func (k *claimer) moveSelected(selected []candidate) []step {
+func (c *claimer) moveSelected(selected []candidate) []step {
 	var list [][]any
 	for _, m := range selected {
-		if m.delayed && k.c.s.limits.MoveBeforeLease {
+		if m.delayed && c.session.store.limits.MoveBeforeLease {
 			list = append(list, []any{m.id, jsonTime(m.ready)})
 		}
 	}
 	if len(list) == 0 {
 		return nil
 	}
-	return []step{expectStep(qClaimMove, len(list), k.c.list(list))}
+	return []step{expectStep(qClaimMove, len(list), c.session.list(list))}
 }
 
 // recordExpired returns a step that records the expired leases of the selected messages as failed
 // attempts (S16). It returns nil if there are none.
-func (k *claimer) recordExpired(selected []candidate) []step {
+func (c *claimer) recordExpired(selected []candidate) []step {
 	var ids []int64
 	for _, m := range selected {
 		if m.previousWorker.Valid {
@@ -527,5 +527,5 @@ func (k *claimer) recordExpired(selected []candidate) []step {
 	if len(ids) == 0 {
 		return nil
 	}
-	return []step{expectStep(qClaimExpired, len(ids), k.c.ids(ids), arg("max_attempt_us", k.maxAttemptUS))}
+	return []step{expectStep(qClaimExpired, len(ids), c.session.ids(ids), arg("max_attempt_us", c.maxAttemptUS))}
 }

@@ -27,34 +27,34 @@ const (
 	maxDueLevels = 64
 )
 
-// noteDelayed records the earliest ready time of the queue's delayed messages. k.res.Now and
-// k.paused must be set. FirstDue covers all of a claim's polls, because another claim may move a
+// noteDelayed records the earliest ready time of the queue's delayed messages. c.res.Now and
+// c.paused must be set. FirstDue covers all of a claim's polls, because another claim may move a
 // message to a priority that an earlier poll has passed.
-func (k *claimer) noteDelayed(next sql.NullTime) {
-	k.res.NextReady = utc(next)
-	k.due = next.Valid && !next.Time.After(k.res.Now)
-	k.res.DueEnd = !k.due && !k.paused
-	if k.due {
-		k.res.FirstDue = core.Earlier(k.res.FirstDue, k.res.NextReady)
+func (c *claimer) noteDelayed(next sql.NullTime) {
+	c.res.NextReady = utc(next)
+	c.due = next.Valid && !next.Time.After(c.res.Now)
+	c.res.DueEnd = !c.due && !c.paused
+	if c.due {
+		c.res.FirstDue = core.Earlier(c.res.FirstDue, c.res.NextReady)
 	}
 }
 
 // lockDue locks delayed messages that are due, among them the first limit in claim order (C9). It
 // also reports whether more may be due.
-func (k *claimer) lockDue(ctx context.Context, limit int) (due []candidate, more bool, err error) {
-	if !k.due {
+func (c *claimer) lockDue(ctx context.Context, limit int) (due []candidate, more bool, err error) {
+	if !c.due {
 		return nil, false, nil
 	}
-	now := arg("now", k.c.s.engine.Values.Time(k.res.Now))
-	err = k.lock(ctx, qClaimDue, &due, args(arg("queue_id", k.p.QueueID), now, arg("limit", int64(limit))))
-	if err != nil || k.idConflict {
+	now := arg("now", c.session.store.engine.Values.Time(c.res.Now))
+	err = c.lock(ctx, qClaimDue, &due, args(arg("queue_id", c.params.QueueID), now, arg("limit", int64(limit))))
+	if err != nil || c.idConflict {
 		return nil, false, err
 	}
 	more = len(due) == limit
 	if more {
 		// The others became due later, so only a higher priority can put one ahead of these.
 		lowest := slices.MaxFunc(due, compareCandidates)
-		higher, err := k.lockDueByPriority(ctx, lowest.negPriority-1, limit)
+		higher, err := c.lockDueByPriority(ctx, lowest.negPriority-1, limit)
 		if err != nil {
 			return nil, false, err
 		}
@@ -70,19 +70,19 @@ func (k *claimer) lockDue(ctx context.Context, limit int) (due []candidate, more
 
 // lockDueByPriority locks up to limit due messages in claim order, down to the negated priority
 // last.
-func (k *claimer) lockDueByPriority(ctx context.Context, last int64, limit int) (due []candidate, err error) {
-	now := arg("now", k.c.s.engine.Values.Time(k.res.Now))
+func (c *claimer) lockDueByPriority(ctx context.Context, last int64, limit int) (due []candidate, err error) {
+	now := arg("now", c.session.store.engine.Values.Time(c.res.Now))
 	first := int64(math.MinInt32)
 	for range maxDueLevels {
 		var ready time.Time
-		list := args(arg("queue_id", k.p.QueueID), arg("neg_priority", first), arg("last_neg_priority", last))
-		err := k.c.one(ctx, qClaimDuePriority, list, &first, &ready)
+		list := args(arg("queue_id", c.params.QueueID), arg("neg_priority", first), arg("last_neg_priority", last))
+		err := c.session.one(ctx, qClaimDuePriority, list, &first, &ready)
 		if errors.Is(err, sql.ErrNoRows) {
 			return due, nil
 		}
-		if err == nil && !ready.After(k.res.Now) {
-			err = k.lock(ctx, qClaimDueLevel, &due, args(
-				arg("queue_id", k.p.QueueID), now, arg("neg_priority", first), arg("limit", int64(limit-len(due))),
+		if err == nil && !ready.After(c.res.Now) {
+			err = c.lock(ctx, qClaimDueLevel, &due, args(
+				arg("queue_id", c.params.QueueID), now, arg("neg_priority", first), arg("limit", int64(limit-len(due))),
 			))
 		}
 		if err != nil || len(due) == limit {
@@ -90,15 +90,15 @@ func (k *claimer) lockDueByPriority(ctx context.Context, last int64, limit int) 
 		}
 		first++
 	}
-	err = k.lock(ctx, qClaimDueRange, &due, args(
-		arg("queue_id", k.p.QueueID), now, arg("neg_priority", first), arg("last_neg_priority", last),
+	err = c.lock(ctx, qClaimDueRange, &due, args(
+		arg("queue_id", c.params.QueueID), now, arg("neg_priority", first), arg("last_neg_priority", last),
 		arg("limit", int64(limit-len(due))),
 	))
 	return due, err
 }
 
 // moveDue moves due messages to the ready set, the index that claims scan.
-func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
+func (c *claimer) moveDue(ctx context.Context, due []candidate) error {
 	if len(due) == 0 {
 		return nil
 	}
@@ -106,6 +106,6 @@ func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
 	for i, m := range due {
 		list[i] = []any{m.id, jsonTime(m.ready)}
 	}
-	k.moved = true
-	return k.c.execExpect(ctx, qClaimMove, len(due), k.c.list(list))
+	c.moved = true
+	return c.session.execExpect(ctx, qClaimMove, len(due), c.session.list(list))
 }

@@ -20,17 +20,17 @@ const (
 
 // claimIDs returns the batch's claim ids as rows for a list argument. If include is not nil, it
 // returns only the ids of requests for which include is true.
-func (k *claimer) claimIDs(include func(i int) bool) [][]any {
+func (c *claimer) claimIDs(include func(i int) bool) [][]any {
 	var list [][]any
-	for i, call := range k.p.Calls {
+	for i, call := range c.params.Calls {
 		if call.ClaimID != (storage.ClaimID{}) && (include == nil || include(i)) {
-			list = append(list, []any{k.tokenText(call.ClaimID)})
+			list = append(list, []any{c.tokenText(call.ClaimID)})
 		}
 	}
 	return list
 }
 
-func (k *claimer) tokenText(id [16]byte) string { return k.c.s.engine.Values.TokenText(id) }
+func (c *claimer) tokenText(id [16]byte) string { return c.session.store.engine.Values.TokenText(id) }
 
 // storedCall is a row of the claim_call table, which records the claims granted for each claim id.
 // held lists those claims, as encoded by core.EncodeClaims.
@@ -44,15 +44,15 @@ type storedCall struct {
 // changed any row. It locks the requests' claim_call rows and flags them as replayed, so that
 // Store.Unclaim cannot undo the claims that this response delivers. If Store.Unclaim has already
 // deleted a request's row, the request is treated as new.
-func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
-	if !k.hasReplay {
+func (c *claimer) replay(ctx context.Context) (wrote bool, err error) {
+	if !c.hasReplay {
 		return false, nil
 	}
 	calls := make(map[storage.ClaimID]storedCall)
-	err = k.c.each(ctx, qClaimCallLock, args(arg("queue_id", k.p.QueueID), k.c.list(k.claimIDs(nil))), func(rows Row) error {
+	err = c.session.each(ctx, qClaimCallLock, args(arg("queue_id", c.params.QueueID), c.session.list(c.claimIDs(nil))), func(rows Row) error {
 		var id storage.ClaimID
 		var call storedCall
-		err := rows.Scan(k.c.s.engine.Values.ScanToken((*[16]byte)(&id)), &call.worker, &call.replayed, &call.held)
+		err := rows.Scan(c.session.store.engine.Values.ScanToken((*[16]byte)(&id)), &call.worker, &call.replayed, &call.held)
 		calls[id] = call
 		return err
 	})
@@ -60,25 +60,25 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 		return false, err
 	}
 	var list [][]any
-	for i, call := range k.p.Calls {
+	for i, call := range c.params.Calls {
 		stored, ok := calls[call.ClaimID]
 		switch {
 		case !ok || call.ClaimID == (storage.ClaimID{}):
 		case stored.worker != call.WorkerID:
-			k.res.Calls[i].Status = storage.ClaimIDReused
+			c.res.Calls[i].Status = storage.ClaimIDReused
 		default:
-			k.res.Calls[i].Status = storage.ClaimReplayed
-			for _, h := range core.DecodeClaims(k.p.QueueID, stored.held) {
-				list = append(list, []any{core.IDOf(h.Ref.Position), k.tokenText(h.Token)})
+			c.res.Calls[i].Status = storage.ClaimReplayed
+			for _, h := range core.DecodeClaims(c.params.QueueID, stored.held) {
+				list = append(list, []any{core.IDOf(h.Ref.Position), c.tokenText(h.Token)})
 			}
 		}
 	}
 	found := make(map[storage.Token]storage.Claimed, len(list))
 	if len(list) > 0 {
-		live := newLiveScanner(k.c.s.engine.Values)
+		live := newLiveScanner(c.session.store.engine.Values)
 		// Read the clock again. The original request may have committed since the probe method ran,
-		// so its leases may have started after the time in k.res.Now.
-		err = k.c.pipeline(ctx, clockStep(&k.res.Now), queryStep(qClaimReplay, args(arg("queue_id", k.p.QueueID), k.c.list(list)), func(rows Row) error {
+		// so its leases may have started after the time in c.res.Now.
+		err = c.session.pipeline(ctx, clockStep(&c.res.Now), queryStep(qClaimReplay, args(arg("queue_id", c.params.QueueID), c.session.list(list)), func(rows Row) error {
 			m, err := live.scanClaimed(rows)
 			found[m.Token] = m
 			return err
@@ -87,34 +87,34 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	for i, call := range k.p.Calls {
-		if k.res.Calls[i].Status != storage.ClaimReplayed {
+	for i, call := range c.params.Calls {
+		if c.res.Calls[i].Status != storage.ClaimReplayed {
 			continue
 		}
-		for _, h := range core.DecodeClaims(k.p.QueueID, calls[call.ClaimID].held) {
+		for _, h := range core.DecodeClaims(c.params.QueueID, calls[call.ClaimID].held) {
 			if m, ok := found[h.Token]; ok {
-				k.res.Calls[i].Messages = append(k.res.Calls[i].Messages, m)
+				c.res.Calls[i].Messages = append(c.res.Calls[i].Messages, m)
 			}
 		}
 	}
 	// A replay that returns nothing must not keep Store.Unclaim from refunding expired claims.
-	received := k.claimIDs(func(i int) bool {
-		return len(k.res.Calls[i].Messages) > 0 && !calls[k.p.Calls[i].ClaimID].replayed
+	received := c.claimIDs(func(i int) bool {
+		return len(c.res.Calls[i].Messages) > 0 && !calls[c.params.Calls[i].ClaimID].replayed
 	})
 	if len(received) == 0 {
 		return false, nil
 	}
-	return true, k.c.execExpect(ctx, qClaimCallReplayed, len(received), arg("queue_id", k.p.QueueID), k.c.list(received))
+	return true, c.session.execExpect(ctx, qClaimCallReplayed, len(received), arg("queue_id", c.params.QueueID), c.session.list(received))
 }
 
 // reserveClaimIDs prepares the insert of a claim_call row for each new claim id. The primary key
 // serializes concurrent requests with the same id (C14): the second insert waits and then fails as
 // a duplicate. The second request then starts over and returns the first request's claims.
-func (k *claimer) reserveClaimIDs() {
+func (c *claimer) reserveClaimIDs() {
 	var list [][]any
-	for i, call := range k.p.Calls {
-		if call.ClaimID != (storage.ClaimID{}) && k.res.Calls[i].Status == storage.ClaimServed {
-			list = append(list, []any{k.tokenText(call.ClaimID), call.WorkerID})
+	for i, call := range c.params.Calls {
+		if call.ClaimID != (storage.ClaimID{}) && c.res.Calls[i].Status == storage.ClaimServed {
+			list = append(list, []any{c.tokenText(call.ClaimID), call.WorkerID})
 		}
 	}
 	if len(list) == 0 {
@@ -122,29 +122,29 @@ func (k *claimer) reserveClaimIDs() {
 	}
 	// Sort to avoid a deadlock between batches that share several ids.
 	slices.SortFunc(list, func(x, y []any) int { return cmp.Compare(x[0].(string), y[0].(string)) })
-	k.reservations = []step{expectStep(qClaimCallAdd, len(list), arg("queue_id", k.p.QueueID), k.c.list(list))}
+	c.reservations = []step{expectStep(qClaimCallAdd, len(list), arg("queue_id", c.params.QueueID), c.session.list(list))}
 }
 
 // recordCalls returns the steps that store the granted claims in each Claim request's claim_call
 // row, and delete the rows of requests that received no messages.
-func (k *claimer) recordCalls() (steps []step) {
+func (c *claimer) recordCalls() (steps []step) {
 	var got, none [][]any
-	for i, call := range k.p.Calls {
-		out := k.res.Calls[i]
+	for i, call := range c.params.Calls {
+		out := c.res.Calls[i]
 		switch {
 		case call.ClaimID == (storage.ClaimID{}) || out.Status != storage.ClaimServed:
 		case len(out.Messages) == 0:
-			none = append(none, []any{k.tokenText(call.ClaimID)})
+			none = append(none, []any{c.tokenText(call.ClaimID)})
 		default:
-			held := k.c.s.engine.Values.BytesText(core.EncodeClaims(out.Messages))
-			got = append(got, []any{k.tokenText(call.ClaimID), held})
+			held := c.session.store.engine.Values.BytesText(core.EncodeClaims(out.Messages))
+			got = append(got, []any{c.tokenText(call.ClaimID), held})
 		}
 	}
 	if len(got) > 0 {
-		steps = append(steps, expectStep(qClaimCallRecord, len(got), arg("queue_id", k.p.QueueID), k.c.list(got)))
+		steps = append(steps, expectStep(qClaimCallRecord, len(got), arg("queue_id", c.params.QueueID), c.session.list(got)))
 	}
 	if len(none) > 0 {
-		steps = append(steps, expectStep(qClaimCallDrop, len(none), arg("queue_id", k.p.QueueID), k.c.list(none)))
+		steps = append(steps, expectStep(qClaimCallDrop, len(none), arg("queue_id", c.params.QueueID), c.session.list(none)))
 	}
 	return steps
 }

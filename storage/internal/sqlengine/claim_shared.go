@@ -28,11 +28,11 @@ const (
 
 // joinShared tries to serve k together with concurrent claims on other queues.
 func (s *Store) joinShared(ctx context.Context, k *claimer) error {
-	if _, alone := s.ungrouped.Load(k.p.QueueID); alone || !k.p.Combine || !s.engine.ShareClaims {
+	if _, alone := s.ungrouped.Load(k.params.QueueID); alone || !k.params.Combine || !s.engine.ShareClaims {
 		return nil
 	}
-	wanted := core.Wanted(k.p.Calls, core.ServedCalls(len(k.p.Calls)))
-	return s.sharedClaims.Do(k.p, wanted, k, func(group ...*claimer) error {
+	wanted := core.Wanted(k.params.Calls, core.ServedCalls(len(k.params.Calls)))
+	return s.sharedClaims.Do(k.params, wanted, k, func(group ...*claimer) error {
 		if len(group) == 1 {
 			return s.claimOnce(ctx, group[0])
 		}
@@ -48,9 +48,9 @@ func (s *Store) joinShared(ctx context.Context, k *claimer) error {
 // limit. Such a claim would gain nothing and delay the others.
 func (s *Store) chooseSharing(k *claimer) {
 	if k.limited || len(k.selected) >= maxPeek {
-		s.ungrouped.Store(k.p.QueueID, true)
+		s.ungrouped.Store(k.params.QueueID, true)
 	} else {
-		s.ungrouped.Delete(k.p.QueueID)
+		s.ungrouped.Delete(k.params.QueueID)
 	}
 }
 
@@ -115,12 +115,12 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 		steps  []step
 	)
 	for i, k := range group {
-		*k = claimer{c: c, p: k.p}
-		k.res.Calls = core.ServedCalls(len(k.p.Calls))
-		queues = append(queues, []any{i, k.p.QueueID})
+		*k = claimer{session: c, params: k.params}
+		k.res.Calls = core.ServedCalls(len(k.params.Calls))
+		queues = append(queues, []any{i, k.params.QueueID})
 		steps = append(steps, k.peekSteps(&peeks[i])...)
 		for _, id := range k.claimIDs(nil) {
-			ids = append(ids, []any{i, k.p.QueueID, id[0]})
+			ids = append(ids, []any{i, k.params.QueueID, id[0]})
 		}
 	}
 	// Read the clock first: scan cursors advance to it.
@@ -154,16 +154,16 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 }
 
 // peekSteps returns the steps that fill in p. They scan the same ranges as the probe method.
-func (k *claimer) peekSteps(p *peek) (steps []step) {
-	p.want = core.Wanted(k.p.Calls, k.res.Calls)
-	parts := segments(k.p.ScanFrom)
+func (c *claimer) peekSteps(p *peek) (steps []step) {
+	p.want = core.Wanted(c.params.Calls, c.res.Calls)
+	parts := segments(c.params.ScanFrom)
 	limit := min(p.want, maxPeek) + peekSlack
 	first := parts[0].negPriority
 	for _, part := range parts[min(1, len(parts)-1):] {
 		read := 0
 		steps = append(steps, queryStep(qClaimSharedPeek, args(
-			arg("queue_id", k.p.QueueID), arg("first_neg_priority", first), arg("last_neg_priority", part.last),
-			arg("neg_priority", part.negPriority), arg("ready_time", k.c.s.engine.Values.Time(part.ready)), arg("limit", int64(limit)),
+			arg("queue_id", c.params.QueueID), arg("first_neg_priority", first), arg("last_neg_priority", part.last),
+			arg("neg_priority", part.negPriority), arg("ready_time", c.session.store.engine.Values.Time(part.ready)), arg("limit", int64(limit)),
 		), func(rows Row) error {
 			if p.stuck || len(p.found) == p.want {
 				return nil
@@ -173,7 +173,7 @@ func (k *claimer) peekSteps(p *peek) (steps []step) {
 			if m.claimable {
 				p.found = append(p.found, m)
 				p.bytes += m.wireBytes
-				p.stuck = m.previousWorker.Valid || !k.size.Add(&k.p, m.wireBytes, m.payloadBytes)
+				p.stuck = m.previousWorker.Valid || !c.size.Add(&c.params, m.wireBytes, m.payloadBytes)
 			}
 			p.stuck = p.stuck || (read == limit && len(p.found) < p.want)
 			return err
@@ -192,13 +192,13 @@ func (c *session) leaseSelected(ctx context.Context, takers []*claimer) (leased 
 		locked          = map[int64]bool{}
 	)
 	for _, k := range takers {
-		k.c = c
+		k.session = c
 		for _, m := range k.selected {
 			messages = append(messages, []any{m.id, jsonTime(m.ready)})
 		}
-		for i, call := range k.p.Calls {
+		for i, call := range k.params.Calls {
 			if got := k.res.Calls[i].Messages; call.ClaimID != (storage.ClaimID{}) && len(got) > 0 {
-				calls = append(calls, []any{k.p.QueueID, k.tokenText(call.ClaimID), call.WorkerID, c.s.engine.Values.BytesText(core.EncodeClaims(got))})
+				calls = append(calls, []any{k.params.QueueID, k.tokenText(call.ClaimID), call.WorkerID, c.store.engine.Values.BytesText(core.EncodeClaims(got))})
 			}
 		}
 	}
@@ -218,7 +218,7 @@ func (c *session) leaseSelected(ctx context.Context, takers []*claimer) (leased 
 		if !slices.ContainsFunc(k.selected, func(m candidate) bool { return !locked[m.id] }) {
 			leased = append(leased, k)
 		} else if ids := k.claimIDs(func(i int) bool { return len(k.res.Calls[i].Messages) > 0 }); len(ids) > 0 {
-			undo = append(undo, expectStep(qClaimCallDrop, len(ids), arg("queue_id", k.p.QueueID), c.list(ids)))
+			undo = append(undo, expectStep(qClaimCallDrop, len(ids), arg("queue_id", k.params.QueueID), c.list(ids)))
 		}
 	}
 	return leased, c.lease(ctx, leased, undo)

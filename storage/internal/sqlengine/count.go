@@ -62,7 +62,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int64, o storage.CountOp
 		if err != nil {
 			return err
 		}
-		n := counter{c: c, queueID: queueID, retention: retention, now: now}
+		n := counter{session: c, queueID: queueID, retention: retention, now: now}
 		st, err = n.stats(ctx, o)
 		return err
 	})
@@ -71,7 +71,7 @@ func (s *Store) QueueStats(ctx context.Context, queueID int64, o storage.CountOp
 
 // counter implements core.Counter.
 type counter struct {
-	c         *session
+	session   *session
 	queueID   int64
 	retention queueRetention
 	now       time.Time
@@ -85,7 +85,7 @@ func (n *counter) stats(ctx context.Context, o storage.CountOptions) (st storage
 		oldest   sql.NullTime
 		first    core.FirstPages
 	)
-	err = n.c.one(ctx, qCountIncoming, args(arg("queue_id", n.queueID), arg("limit", limit)), &incoming, &oldest)
+	err = n.session.one(ctx, qCountIncoming, args(arg("queue_id", n.queueID), arg("limit", limit)), &incoming, &oldest)
 	if err == nil {
 		first.Live, err = n.Page(ctx, core.PartLive, 0, limit)
 	}
@@ -100,7 +100,7 @@ func (n *counter) stats(ctx context.Context, o storage.CountOptions) (st storage
 	}
 	if err == nil && st.Blocked > 0 {
 		var keys []storage.BlockedKey
-		err = n.c.each(ctx, qSampleKeys, args(arg("queue_id", n.queueID), arg("limit", limit)), func(r Row) error {
+		err = n.session.each(ctx, qSampleKeys, args(arg("queue_id", n.queueID), arg("limit", limit)), func(r Row) error {
 			return sqlrows.AddBlockedKey(&keys, n.queueID, r.Scan)
 		})
 		st.OldestBehind = core.OldestBehind(keys, n.now)
@@ -123,8 +123,8 @@ func scanTally(r Row, t *core.Tally, first ...any) error {
 }
 
 func (n *counter) Page(ctx context.Context, part core.Part, maxPriority int32, limit int64) (page core.Page, err error) {
-	c := n.c
-	values := c.s.engine.Values
+	c := n.session
+	values := c.store.engine.Values
 	queue := arg("queue_id", n.queueID)
 	rows := arg("limit", limit)
 	now := arg("now", values.Time(n.now))
@@ -160,7 +160,7 @@ func (n *counter) Page(ctx context.Context, part core.Part, maxPriority int32, l
 // Extent returns the ids of all queues, because not every engine has an index for those of one.
 func (n *counter) Extent(ctx context.Context, table core.Part) (extent core.Extent, err error) {
 	var first, last [core.PartDead + 1]int64
-	err = n.c.one(ctx, qCountExtent, args(arg("queue_id", n.queueID)),
+	err = n.session.one(ctx, qCountExtent, args(arg("queue_id", n.queueID)),
 		&first[core.PartLive], &last[core.PartLive], &first[core.PartCompleted], &last[core.PartCompleted],
 		&first[core.PartDead], &last[core.PartDead], &extent.MaxMessages)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -172,8 +172,8 @@ func (n *counter) Extent(ctx context.Context, table core.Part) (extent core.Exte
 }
 
 func (n *counter) Sample(ctx context.Context, table core.Part, ids [][]int64) (found []core.Tally, err error) {
-	c := n.c
-	values := c.s.engine.Values
+	c := n.session
+	values := c.store.engine.Values
 	var rows [][]any
 	for stratum, list := range ids {
 		for _, id := range list {

@@ -40,7 +40,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		}
 		_, err := s.change(ctx, "enqueue", TxEnqueue, func(c *session) (txAction, error) {
 			b = fresh
-			b.c = c
+			b.session = c
 			return b.enqueue(ctx, names, policy)
 		})
 		return err
@@ -65,7 +65,7 @@ func (s *Store) enqueueDirectly(ctx context.Context, b *batch, fresh batch) (don
 	var rows []MessageRow
 	err = s.autocommit(ctx, "enqueue", func(c *session) error {
 		*b = fresh
-		b.c = c
+		b.session = c
 		owners, err := b.lockIdempotencyKeys(ctx, b.queuesStep())
 		if done = len(owners) == 0; err != nil || !done {
 			return err
@@ -93,7 +93,7 @@ func (s *Store) enqueueDirectly(ctx context.Context, b *batch, fresh batch) (don
 
 // enqueue is the body of an Enqueue transaction. names lists the batch's ordering keys.
 func (b *batch) enqueue(ctx context.Context, names []core.Key, policy lockPolicy) (txAction, error) {
-	keys, err := b.c.lockNames(ctx, names, policy)
+	keys, err := b.session.lockNames(ctx, names, policy)
 	if err == nil && len(keys.byName) < len(names) {
 		err = errKeyLocked
 	}
@@ -115,7 +115,7 @@ func (b *batch) enqueue(ctx context.Context, names []core.Key, policy lockPolicy
 	if err := b.replace(ctx, keys.byName); err != nil || len(b.ended) == 0 {
 		return commit, err
 	}
-	_, err = b.c.promote(ctx, keys)
+	_, err = b.session.promote(ctx, keys)
 	return commit, err
 }
 
@@ -140,7 +140,7 @@ func (b *batch) isSingleInsert() bool {
 // caller locks the ordering keys, calls plan to lock the idempotency keys, and then calls
 // insertNew. To keep the lock order, the caller may lock message rows only after plan returns.
 type batch struct {
-	c        *session
+	session  *session
 	messages []storage.NewMessage
 	encoded  []column.Encoded
 	// rows holds the row of the incoming table that each message comes from. Only Ingest sets it. If
@@ -209,7 +209,7 @@ func put[K comparable, V any](m *map[K]V, key K, value V) {
 }
 
 func (c *session) newBatch(messages []storage.NewMessage) *batch {
-	return &batch{c: c, messages: messages, encoded: column.EncodeAll(messages)}
+	return &batch{session: c, messages: messages, encoded: column.EncodeAll(messages)}
 }
 
 // insertNew inserts the new messages and their idempotency keys. The keys argument maps ordering
@@ -219,7 +219,7 @@ func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
 	if err != nil || len(rows) == 0 {
 		return err
 	}
-	ids, err := b.c.insert(ctx, rows)
+	ids, err := b.session.insert(ctx, rows)
 	if err != nil {
 		return err
 	}
@@ -315,13 +315,13 @@ func (b *batch) neededQueues() (ids []int64) {
 }
 
 // queuesStep returns a step that reads the clock and the settings of the needed queues.
-func (b *batch) queuesStep() step { return b.readStep(b.c, b.neededQueues()) }
+func (b *batch) queuesStep() step { return b.readStep(b.session, b.neededQueues()) }
 
 // checkQueues runs queuesStep unless the caller has already done so. It returns ErrQueueNotFound if
 // a queue is missing, even if its messages are all duplicates (I2).
 func (b *batch) checkQueues(ctx context.Context) error {
 	if b.attemptLimits == nil {
-		if err := b.c.pipeline(ctx, b.queuesStep()); err != nil {
+		if err := b.session.pipeline(ctx, b.queuesStep()); err != nil {
 			return err
 		}
 	}
@@ -353,7 +353,7 @@ func (b *batch) occupiedKeys(ctx context.Context, keys map[core.Key]int64) (map[
 		return occupied, nil
 	}
 	clear(occupied)
-	err := b.c.each(ctx, qEnqueueKeys, args(b.c.ids(list)), func(rows Row) error {
+	err := b.session.each(ctx, qEnqueueKeys, args(b.session.ids(list)), func(rows Row) error {
 		var id int64
 		var parked bool
 		err := rows.Scan(&id, &parked)
@@ -374,11 +374,11 @@ func (b *batch) recordInserted(rows []MessageRow, ids []int64) {
 		}
 		put(&b.ties, i, t)
 		if t.waitsFor < waitsForKey {
-			b.c.noteMember(ref.QueueID, t)
+			b.session.noteMember(ref.QueueID, t)
 		}
-		b.c.batches.Insert(ref, b.messages[i].Flow())
+		b.session.batches.Insert(ref, b.messages[i].Flow())
 	}
-	b.c.arrivals = b
+	b.session.arrivals = b
 }
 
 // end returns the move that finishes new message i.

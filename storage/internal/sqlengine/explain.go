@@ -41,7 +41,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) error {
 	var (
 		m               = &x.Message
-		v               = c.s.engine.Values
+		v               = c.store.engine.Values
 		now             = arg("now", v.Time(x.Now))
 		queue           = arg("queue_id", m.Ref.QueueID)
 		id              = arg("id", core.IDOf(m.Ref.Position))
@@ -101,7 +101,7 @@ func (c *session) limitsReached(ctx context.Context, q storage.Queue, x *storage
 		b      storage.Bucket
 		leased int32
 	)
-	err := c.one(ctx, qExplainLimit, args(arg("queue_id", q.ID), arg("now", c.s.engine.Values.Time(x.Now))), &b.Rate, &b.Full, &leased)
+	err := c.one(ctx, qExplainLimit, args(arg("queue_id", q.ID), arg("now", c.store.engine.Values.Time(x.Now))), &b.Rate, &b.Full, &leased)
 	if err != nil && !errors.Is(err, sql.ErrNoRows) {
 		return err
 	}

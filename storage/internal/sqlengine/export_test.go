@@ -13,7 +13,7 @@ const PeekSlack = peekSlack
 func (s *Store) ClaimTogether(ctx context.Context, claims ...storage.ClaimParams) ([]*storage.ClaimResult, error) {
 	group := make([]*claimer, len(claims))
 	for i, p := range claims {
-		group[i] = &claimer{p: p}
+		group[i] = &claimer{params: p}
 	}
 	err := s.claimTogether(ctx, group)
 	out := make([]*storage.ClaimResult, len(claims))

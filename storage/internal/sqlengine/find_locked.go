@@ -27,7 +27,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 			if _, known := locked[name]; known || name.Name == "" {
 				continue
 			}
-			list := c.list([][]any{{name.QueueID, c.s.engine.Values.NameText(name.Name)}})
+			list := c.list([][]any{{name.QueueID, c.store.engine.Values.NameText(name.Name)}})
 			err := c.each(ctx, qIdempotencyTryLock, args(list), func(Row) error { return nil })
 			locked[name] = err != nil
 			if err != nil && !s.runner.RowLocked(err) {

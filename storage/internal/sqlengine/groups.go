@@ -172,7 +172,7 @@ func (c *session) applyOverrides(ctx context.Context, groups []*group) error {
 
 // groupArgs returns the arguments of the fragment named_members.
 func (c *session) groupArgs(g *group) []Arg {
-	return args(arg("queue_id", g.key.QueueID), arg("name", c.s.engine.Values.Name(g.name())))
+	return args(arg("queue_id", g.key.QueueID), arg("name", c.store.engine.Values.Name(g.name())))
 }
 
 // memberSteps returns the steps that read the members that g needs for its plan.
@@ -184,7 +184,7 @@ func (c *session) memberSteps(g *group) (steps []step) {
 		steps = append(steps, queryStep(qGroupWaiting, append(c.groupArgs(g), arg("limit", g.WaitingWanted())), scanMembers(&g.Waiting)))
 	}
 	if g.hasDeferred {
-		now := arg("now", c.s.engine.Values.Time(g.Now))
+		now := arg("now", c.store.engine.Values.Time(g.Now))
 		steps = append(steps,
 			queryStep(qGroupDue, append(c.groupArgs(g), now, arg("limit", core.MaxMoved+1)), scanMembers(&g.Deferred)),
 			queryStep(qGroupNext, append(c.groupArgs(g), now), scanMembers(&g.Deferred)))

@@ -23,14 +23,14 @@ const (
 func (b *batch) plan(ctx context.Context, extra ...step) error {
 	owners, err := b.lockIdempotencyKeys(ctx, extra...)
 	if err == nil && len(owners) > 0 {
-		err = b.c.describeOwners(ctx, owners)
+		err = b.session.describeOwners(ctx, owners)
 	}
 	if err != nil {
 		return err
 	}
 	b.planWith(owners)
 	if b.Reused {
-		b.now, err = b.c.now(ctx)
+		b.now, err = b.session.now(ctx)
 	}
 	return err
 }
@@ -59,22 +59,22 @@ func (b *batch) lockIdempotencyKeys(ctx context.Context, extra ...step) (map[cor
 		}
 	}
 	if len(names) == 0 {
-		return nil, b.c.pipeline(ctx, extra...)
+		return nil, b.session.pipeline(ctx, extra...)
 	}
 	owners := make(map[core.Key]core.KeyOwner)
 	q := qIdempotencyLock
 	if b.noWait {
 		q = qIdempotencyTryLock
 	}
-	lock := queryStep(q, args(b.c.names(core.SortKeys(names))), func(rows Row) error {
+	lock := queryStep(q, args(b.session.names(core.SortKeys(names))), func(rows Row) error {
 		var k core.Key
 		var h core.KeyOwner
 		err := rows.Scan(&k.QueueID, &k.Name, &h.Position, &h.Hash)
 		owners[k] = h
 		return err
 	})
-	err := b.c.pipeline(ctx, append([]step{lock}, extra...)...)
-	if err != nil && b.noWait && b.c.s.runner.RowLocked(err) {
+	err := b.session.pipeline(ctx, append([]step{lock}, extra...)...)
+	if err != nil && b.noWait && b.session.store.runner.RowLocked(err) {
 		return nil, errKeyLocked
 	}
 	return owners, err
@@ -133,15 +133,15 @@ func (c *session) refAt(ctx context.Context, queueID, position int64) (storage.R
 // storeKeys stores the idempotency keys of the inserted messages.
 func (b *batch) storeKeys(ctx context.Context) error {
 	if len(b.updateKeys) > 0 {
-		if _, err := b.c.exec(ctx, qIdempotencyReassign, b.keyList(b.updateKeys)); err != nil {
+		if _, err := b.session.exec(ctx, qIdempotencyReassign, b.keyList(b.updateKeys)); err != nil {
 			return err
 		}
 	}
 	if len(b.insertKeys) == 0 {
 		return nil
 	}
-	_, err := b.c.exec(ctx, qIdempotencyAdd, b.keyList(b.insertKeys))
-	if err != nil && b.c.s.runner.Duplicate(err) {
+	_, err := b.session.exec(ctx, qIdempotencyAdd, b.keyList(b.insertKeys))
+	if err != nil && b.session.store.runner.Duplicate(err) {
 		return ErrConflict
 	}
 	return err
@@ -159,9 +159,9 @@ func (b *batch) keyList(indexes []int) Arg {
 	for n, name := range core.SortKeys(names) {
 		i := indexByKey[name]
 		list[n] = []any{
-			name.QueueID, b.c.s.engine.Values.NameText(name.Name), b.Items[i].Ref.Position,
-			b.c.s.engine.Values.BytesText(b.messages[i].ContentHash[:]),
+			name.QueueID, b.session.store.engine.Values.NameText(name.Name), b.Items[i].Ref.Position,
+			b.session.store.engine.Values.BytesText(b.messages[i].ContentHash[:]),
 		}
 	}
-	return b.c.list(list)
+	return b.session.list(list)
 }

@@ -36,7 +36,7 @@ func (s *Store) Import(ctx context.Context, p storage.ImportParams) (out storage
 
 // importAll is the body of an Import transaction. See core.ToInsert.
 func (b *batch) importAll(ctx context.Context, p storage.ImportParams) (txAction, error) {
-	keys, err := b.c.lockNames(ctx, core.OrderingKeys(b.messages), waitLocked)
+	keys, err := b.session.lockNames(ctx, core.OrderingKeys(b.messages), waitLocked)
 	if err != nil {
 		return rollback, err
 	}
@@ -59,7 +59,7 @@ func (b *batch) importAll(ctx context.Context, p storage.ImportParams) (txAction
 	if err := b.blockImported(ctx, p.Messages, keys); err != nil {
 		return rollback, err
 	}
-	_, err = b.c.promote(ctx, keys)
+	_, err = b.session.promote(ctx, keys)
 	return commit, err
 }
 
@@ -76,7 +76,7 @@ func (b *batch) restorePast(ctx context.Context, imported []storage.Imported) er
 			claimed = jsonTime(m.ClaimTime)
 		}
 		if len(m.Checkpoint) > 0 {
-			checkpoint = b.c.s.engine.Values.BytesText(m.Checkpoint)
+			checkpoint = b.session.store.engine.Values.BytesText(m.Checkpoint)
 		}
 		rows = append(rows, []any{
 			core.IDOf(b.Items[i].Ref.Position), m.Attempt, m.Limit(), m.LimitBase,
@@ -85,7 +85,7 @@ func (b *batch) restorePast(ctx context.Context, imported []storage.Imported) er
 		})
 	}
 	for _, part := range splitList(rows) {
-		if err := b.c.execExpect(ctx, qImportPast, len(part), b.c.list(part)); err != nil {
+		if err := b.session.execExpect(ctx, qImportPast, len(part), b.session.list(part)); err != nil {
 			return err
 		}
 	}
@@ -103,23 +103,23 @@ func (b *batch) finishImported(ctx context.Context, imported []storage.Imported)
 		m := &imported[i]
 		ref := b.Items[i].Ref
 		if m.State == storage.StateCompleted {
-			b.c.noteEnd(ref.QueueID, b.ties[i], m.State)
+			b.session.noteEnd(ref.QueueID, b.ties[i], m.State)
 			ids = append(ids, core.IDOf(ref.Position))
 			completed = append(completed, []any{core.IDOf(ref.Position), resultText(m.Result)})
 		} else if m.State != storage.StatePending {
 			moves = append(moves, b.end(i, m.State, m.DeadReason))
 		}
 	}
-	if err := b.c.moveToDead(ctx, b.now, moves); err != nil || len(ids) == 0 {
+	if err := b.session.moveToDead(ctx, b.now, moves); err != nil || len(ids) == 0 {
 		return err
 	}
 	for _, part := range splitList(completed) {
-		err := b.c.execExpect(ctx, qImportCompleted, len(part), b.c.list(part), arg("now", b.c.s.engine.Values.Time(b.now)))
+		err := b.session.execExpect(ctx, qImportCompleted, len(part), b.session.list(part), arg("now", b.session.store.engine.Values.Time(b.now)))
 		if err != nil {
 			return err
 		}
 	}
-	return b.c.execExpect(ctx, qMessageDelete, len(ids), b.c.ids(ids))
+	return b.session.execExpect(ctx, qMessageDelete, len(ids), b.session.ids(ids))
 }
 
 // blockImported blocks the ordering keys of core.Blockers that are not blocked yet.
@@ -128,7 +128,7 @@ func (b *batch) blockImported(ctx context.Context, imported []storage.Imported, 
 		key := core.Key{QueueID: imported[i].QueueID, Name: imported[i].OrderingKey}
 		return deadHead{keyID: keys.byName[key], ref: b.Items[i].Ref}
 	})
-	states, err := b.c.readKeys(ctx, core.Map(heads, func(h deadHead) int64 { return h.keyID }))
+	states, err := b.session.readKeys(ctx, core.Map(heads, func(h deadHead) int64 { return h.keyID }))
 	if err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (b *batch) blockImported(ctx context.Context, imported []storage.Imported, 
 	for _, k := range states {
 		blocked[k.id] = k.blocked
 	}
-	return b.c.blockKeys(ctx, slices.DeleteFunc(heads, func(h deadHead) bool { return blocked[h.keyID] }))
+	return b.session.blockKeys(ctx, slices.DeleteFunc(heads, func(h deadHead) bool { return blocked[h.keyID] }))
 }
 
 // splitList divides rows into parts that each fit in one JSON list.

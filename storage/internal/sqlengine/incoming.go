@@ -118,7 +118,7 @@ func (c *session) listKeys(ctx context.Context, f storage.IncomingFilter) ([]sto
 }
 
 func (c *session) listQueue(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error) {
-	v := c.s.engine.Values
+	v := c.store.engine.Values
 	return c.listIncoming(ctx, qIncomingByQueue, refusedArg(f.Refused), arg("queue", v.Name(f.Queue)),
 		arg("after", f.After), arg("name", v.Name(f.IdempotencyKey)), arg("limit", f.Limit))
 }
@@ -159,7 +159,7 @@ func (c *session) incomingIDs(rows []storage.Incoming) Arg {
 
 // keyList encodes the :list argument of the fragment rows_of_keys.
 func (c *session) keyList(keys []storage.OrderingKey) Arg {
-	v := c.s.engine.Values
+	v := c.store.engine.Values
 	return c.list(core.Map(keys, func(k storage.OrderingKey) []any { return []any{v.NameText(k.Queue), v.NameText(k.Name)} }))
 }
 
@@ -256,7 +256,7 @@ func (c *session) retryCreated(ctx context.Context, queue string) error {
 	if err != nil {
 		return err
 	}
-	ids, err := c.queryIDs(ctx, qIncomingMembers, arg("queue", c.s.engine.Values.Name(queue)), arg("limit", core.RetriedOnCreate))
+	ids, err := c.queryIDs(ctx, qIncomingMembers, arg("queue", c.store.engine.Values.Name(queue)), arg("limit", core.RetriedOnCreate))
 	for _, r := range rows {
 		ids = append(ids, r.Seq)
 	}

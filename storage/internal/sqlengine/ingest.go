@@ -62,7 +62,7 @@ func (s *Store) moveOnce(ctx context.Context, listed []storage.Incoming) (res st
 	var b *batch
 	ready, err := s.change(ctx, "ingest", TxShort, func(c *session) (txAction, error) {
 		res, busy = storage.IngestResult{}, nil
-		b = &batch{c: c}
+		b = &batch{session: c}
 		keys, err := c.lockNames(ctx, core.Map(orderingKeys(listed), keyName), skipLocked)
 		if err != nil {
 			return rollback, err
@@ -209,7 +209,7 @@ func (b *batch) decodeRows() (replaced []int, err error) {
 
 // ingest turns the locked incoming rows of b into messages and deletes the rows.
 func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.IngestResult) error {
-	c := b.c
+	c := b.session
 	b.noWait = len(keys.byName) > 0
 	replaced, err := b.decodeRows()
 	if err != nil {
@@ -293,11 +293,11 @@ func (b *batch) deadLetterReused(ctx context.Context, reused []int) error {
 			heads = append(heads, deadHead{keyID: m.ties.key.Int64, ref: m.ref})
 		}
 	}
-	if err := b.c.pipeline(ctx, b.c.writeSteps(qIngestReused, ids)...); err != nil {
+	if err := b.session.pipeline(ctx, b.session.writeSteps(qIngestReused, ids)...); err != nil {
 		return err
 	}
-	if err := b.c.moveToDead(ctx, b.now, moves); err != nil {
+	if err := b.session.moveToDead(ctx, b.now, moves); err != nil {
 		return err
 	}
-	return b.c.blockKeys(ctx, heads)
+	return b.session.blockKeys(ctx, heads)
 }

@@ -97,7 +97,7 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 	for len(rows) > 0 {
 		n := rowsPerInsert(rows)
 		inserted, err := c.conn.Insert(ctx, rows[:n:n])
-		if err != nil && c.s.runner.Duplicate(err) && slices.ContainsFunc(rows[:n], MessageRow.isHead) {
+		if err != nil && c.store.runner.Duplicate(err) && slices.ContainsFunc(rows[:n], MessageRow.isHead) {
 			// A unique index allows only one message to be first in line for each ordering key. The
 			// earlier check (enqueue_keys) may have missed such a message, so retry the
 			// transaction.
@@ -118,15 +118,15 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 // insertWithKey inserts a message and its new idempotency key, and commits. The session must be in
 // autocommit mode. The result holds the message's id.
 func (c *session) insertWithKey(ctx context.Context, row MessageRow, hash []byte) ([]int64, error) {
-	e := c.s.engine
+	e := c.store.engine
 	conn, ok := c.querier().(*sql.Conn)
 	if !ok {
 		return nil, fmt.Errorf("%s: the session is not in autocommit mode", qIdempotencyAddLast)
 	}
 	key := execStep(qIdempotencyAddLast, new(int64),
 		arg("queue_id", row.QueueID), arg("name", e.Values.Name(row.IdempotencyKey)), arg("content_hash", e.Values.Bytes(hash)))
-	insert := c.s.statements[qMessageInsert]
-	id, err := e.InsertAndCommit(ctx, conn, Statement{Text: insert.text, Bind: insert.bind}, row, key.call(c.s.statements[key.q]))
+	insert := c.store.statements[qMessageInsert]
+	id, err := e.InsertAndCommit(ctx, conn, Statement{Text: insert.text, Bind: insert.bind}, row, key.call(c.store.statements[key.q]))
 	if err != nil && e.Errors.Duplicate(err) {
 		return nil, ErrConflict
 	}

@@ -98,7 +98,7 @@ func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (stora
 		if key == "" {
 			return storage.ErrMessageNotFound
 		}
-		err := c.one(ctx, qKeyPosition, args(arg("queue_id", queueID), arg("name", c.s.engine.Values.Name(key))), &ref.Position)
+		err := c.one(ctx, qKeyPosition, args(arg("queue_id", queueID), arg("name", c.store.engine.Values.Name(key))), &ref.Position)
 		if errors.Is(err, sql.ErrNoRows) {
 			return storage.ErrMessageNotFound
 		}

@@ -22,7 +22,7 @@ func (failingQuerier) QueryContext(context.Context, string, ...any) (*sql.Rows, 
 func TestInspect_ListReportsFailedIDQuery(t *testing.T) {
 	live := listSources(1<<storage.StatusReady, false)[0]
 	store := &Store{statements: map[statement]compiled{live.ids: {bind: func([]Arg) []any { return nil }}}}
-	c := &session{s: store, conn: poolConn{store, failingQuerier{}}}
+	c := &session{store: store, conn: poolConn{store, failingQuerier{}}}
 	_, _, err := candidateFinder{store: store}.knownIDs(t.Context(), c, live, 1, &core.Window{Rows: 1})
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }

@@ -24,7 +24,7 @@ func (c *session) ids(ids []int64) Arg {
 
 // namedList is like list but uses the given parameter name.
 func (c *session) namedList(name string, rows [][]any) Arg {
-	if c.s.db == nil {
+	if c.store.db == nil {
 		return arg(name, List(rows))
 	}
 	return c.jsonArg(name, rows)
@@ -40,7 +40,7 @@ func (c *session) jsonArg(name string, rows [][]any) Arg {
 		// Report the error by making the statement fail: no driver accepts a value of this type.
 		return arg(name, missing{err.Error()})
 	}
-	return arg(name, c.s.engine.Values.List(text))
+	return arg(name, c.store.engine.Values.List(text))
 }
 
 // jsonTime formats a time in UTC for a JSON list.

@@ -188,7 +188,7 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 	want := len(ids) + len(missing)
 	_, err := c.exec(ctx, qKeyAdd, c.names(missing))
 	switch {
-	case err != nil && c.s.runner.Duplicate(err):
+	case err != nil && c.store.runner.Duplicate(err):
 		return ErrConflict
 	case err != nil:
 		return err
@@ -216,7 +216,7 @@ func (c *session) findKeys(ctx context.Context, names []core.Key, ids map[core.K
 func (c *session) names(names []core.Key) Arg {
 	rows := make([][]any, len(names))
 	for i, n := range names {
-		rows[i] = []any{n.QueueID, c.s.engine.Values.NameText(n.Name)}
+		rows[i] = []any{n.QueueID, c.store.engine.Values.NameText(n.Name)}
 	}
 	return c.list(rows)
 }

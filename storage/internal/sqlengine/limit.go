@@ -68,7 +68,7 @@ func (c *session) syncLimit(ctx context.Context, q storage.Queue) error {
 // lock on the claim_limit row serializes the queue's Claim calls across replicas, so each call sees
 // the leases that earlier calls granted.
 type allowance struct {
-	c *session
+	session *session
 	// queue holds the queue's settings, read after locking its claim_limit row.
 	queue storage.Queue
 	// allowed is the number of messages that the claim may take. If the claim requested more, the
@@ -103,7 +103,7 @@ func (c *session) readAllowance(ctx context.Context, queueID int64, want int) (*
 	if err != nil {
 		return nil, err
 	}
-	l := &allowance{c: c, allowed: want}
+	l := &allowance{session: c, allowed: want}
 	if l.queue, err = c.queueByID(ctx, queueID); err != nil {
 		return nil, err
 	}
@@ -157,7 +157,7 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 		// transaction may have renewed it or settled the message. Such a transaction holds the
 		// message's row lock, so treat the lease as expired only if the row can be locked now.
 		slices.Sort(expired)
-		ended, err := l.c.queryIDSet(ctx, qLimitExpired, l.c.ids(expired))
+		ended, err := l.session.queryIDSet(ctx, qLimitExpired, l.session.ids(expired))
 		if err != nil {
 			return 0, err
 		}
@@ -178,7 +178,7 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 func (l *allowance) readSlots(ctx context.Context) (expired []int64, err error) {
 	l.slots = nil
 	l.firstEnd = time.Time{}
-	err = l.c.each(ctx, qLimitSlots, args(arg("queue_id", l.queue.ID)), func(rows Row) error {
+	err = l.session.each(ctx, qLimitSlots, args(arg("queue_id", l.queue.ID)), func(rows Row) error {
 		var (
 			s          slot
 			leaseState int
@@ -204,7 +204,7 @@ func (l *allowance) readSlots(ctx context.Context) (expired []int64, err error) 
 // effect (L1).
 func (l *allowance) backfill(ctx context.Context) error {
 	queue := arg("queue_id", l.queue.ID)
-	ids, err := l.c.queryIDs(ctx, qLimitLeased, queue)
+	ids, err := l.session.queryIDs(ctx, qLimitLeased, queue)
 	if err != nil {
 		return err
 	}
@@ -212,7 +212,7 @@ func (l *allowance) backfill(ctx context.Context) error {
 		return err
 	}
 	l.wrote = true
-	_, err = l.c.exec(ctx, qLimitFilled, queue)
+	_, err = l.session.exec(ctx, qLimitFilled, queue)
 	return err
 }
 
@@ -255,12 +255,12 @@ func (l *allowance) assignSlots(ctx context.Context, ids []int64) error {
 	}
 	queue := arg("queue_id", l.queue.ID)
 	if len(set) > 0 {
-		if _, err := l.c.exec(ctx, qLimitSlotSet, queue, l.c.list(set)); err != nil {
+		if _, err := l.session.exec(ctx, qLimitSlotSet, queue, l.session.list(set)); err != nil {
 			return err
 		}
 	}
 	if len(add) > 0 {
-		if _, err := l.c.exec(ctx, qLimitSlotAdd, queue, l.c.list(add)); err != nil {
+		if _, err := l.session.exec(ctx, qLimitSlotAdd, queue, l.session.list(add)); err != nil {
 			return err
 		}
 	}
@@ -287,12 +287,12 @@ func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *s
 		// Read the clock again before charging the rate limit's token bucket. With the time from
 		// the start of the claim, the bucket would refill while the claim runs and admit the next
 		// claim too early.
-		now, err := l.c.now(ctx)
+		now, err := l.session.now(ctx)
 		if err != nil {
 			return err
 		}
 		l.bucket = l.bucket.Take(now, len(claimed))
-		_, err = l.c.exec(ctx, qLimitBucket, arg("queue_id", l.queue.ID), arg("rate", l.bucket.Rate), arg("full_ns", l.bucket.Full))
+		_, err = l.session.exec(ctx, qLimitBucket, arg("queue_id", l.queue.ID), arg("rate", l.bucket.Rate), arg("full_ns", l.bucket.Full))
 		if err != nil {
 			return err
 		}

@@ -24,7 +24,7 @@ type lockedClaim struct {
 
 // claimRow formats a claim as one row of a JSON list argument: queue id, message id and token.
 func (c *session) claimRow(h storage.HeldClaim) []any {
-	return []any{h.Ref.QueueID, core.IDOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)}
+	return []any{h.Ref.QueueID, core.IDOf(h.Ref.Position), c.store.engine.Values.TokenText(h.Token)}
 }
 
 // claimsToLock encodes claims as the list argument of a statement that locks their messages. There

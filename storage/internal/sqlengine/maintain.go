@@ -57,7 +57,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 // oldCalls reads the next batch of claim_call rows, oldest first. The from argument is the last row
 // of the previous batch. Rows newer than the until argument are excluded.
 func (c *session) oldCalls(ctx context.Context, from oldCall, until time.Time) ([]oldCall, error) {
-	v := c.s.engine.Values
+	v := c.store.engine.Values
 	var calls []oldCall
 	params := args(arg("after_time", v.Time(from.time)), arg("after_queue_id", from.queueID), arg("after_claim_id", v.Token(from.claimID)),
 		arg("until", v.Time(until)), arg("limit", int64(maintainBatch)))
@@ -80,7 +80,7 @@ func (c *session) inactiveCalls(ctx context.Context, calls []oldCall) ([]oldCall
 		var rows [][]any
 		for n < len(calls) && (n == 0 || len(rows) < 1000) {
 			for _, h := range core.DecodeClaims(calls[n].queueID, calls[n].held) {
-				rows = append(rows, []any{n, core.IDOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)})
+				rows = append(rows, []any{n, core.IDOf(h.Ref.Position), c.store.engine.Values.TokenText(h.Token)})
 			}
 			n++
 		}

@@ -93,7 +93,7 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 		nextLimit                    int32
 		blocked                      bool
 	)
-	live := newLiveScanner(c.s.engine.Values, &reason, &settled, &delay, &failure, &reasonCode, &result, &history, &nextLimit, &blocked)
+	live := newLiveScanner(c.store.engine.Values, &reason, &settled, &delay, &failure, &reasonCode, &result, &history, &nextLimit, &blocked)
 	out, err := live.scan(rows)
 	m := out.Message
 	if m.State == storage.StatePending {

@@ -94,7 +94,7 @@ func (c *session) pipeline(ctx context.Context, steps ...step) error {
 	if bytes > maxPipelineBytes {
 		return c.runSequentially(ctx, steps)
 	}
-	text, all := c.s.engine.Join(calls)
+	text, all := c.store.engine.Join(calls)
 	rows, err := conn.q.QueryContext(ctx, text, all...)
 	if err != nil {
 		return fmt.Errorf("pipeline starting with %s: %w", steps[0].q, err)

@@ -19,12 +19,12 @@ type pool struct{ *Store }
 
 // poolConn is a pooled connection or a transaction on one.
 type poolConn struct {
-	s *Store
-	q Querier
+	store *Store
+	q     Querier
 }
 
 func (c poolConn) statement(q statement) (compiled, error) {
-	st, ok := c.s.statements[q]
+	st, ok := c.store.statements[q]
 	if !ok {
 		return st, fmt.Errorf("the engine has no statement %s", q)
 	}
@@ -33,9 +33,9 @@ func (c poolConn) statement(q statement) (compiled, error) {
 
 // Exec implements Conn.
 func (c poolConn) Exec(ctx context.Context, q string, args []Arg) (int64, error) {
-	if c.s.engine.CountByRow {
+	if c.store.engine.CountByRow {
 		var n int64
-		err := (&session{s: c.s, conn: c}).one(ctx, statement(q), args, &n)
+		err := (&session{store: c.store, conn: c}).one(ctx, statement(q), args, &n)
 		return n, err
 	}
 	st, err := c.statement(statement(q))
@@ -77,7 +77,7 @@ func (c poolConn) Insert(ctx context.Context, rows []MessageRow) ([]int64, error
 	if err != nil {
 		return nil, err
 	}
-	return c.s.engine.Insert(ctx, c.q, Statement{Text: st.text, Bind: st.bind}, rows)
+	return c.store.engine.Insert(ctx, c.q, Statement{Text: st.text, Bind: st.bind}, rows)
 }
 
 // querier returns the session's database/sql connection, or nil if the store was created by
@@ -127,7 +127,7 @@ func (s *Store) autocommit(ctx context.Context, op string, prepare, apply func(c
 			return false, err
 		}
 		defer func() { _ = conn.Close() }()
-		c := &session{s: s, conn: poolConn{s, conn}}
+		c := &session{store: s, conn: poolConn{s, conn}}
 		if err := prepare(c); err != nil {
 			return false, err
 		}

@@ -86,7 +86,7 @@ func (c *session) nextPriority(ctx context.Context, queueID int64, from int64) (
 // considers only messages that became ready before the given time.
 func (c *session) firstReady(ctx context.Context, queueID int64, negPriority int64, before time.Time) (storage.FirstReady, error) {
 	f := storage.FirstReady{Priority: int32(-negPriority)}
-	list := args(arg("queue_id", queueID), arg("neg_priority", negPriority), arg("ready_time", c.s.engine.Values.Time(before)))
+	list := args(arg("queue_id", queueID), arg("neg_priority", negPriority), arg("ready_time", c.store.engine.Values.Time(before)))
 	err := c.each(ctx, qProbeReady, list, func(rows Row) error {
 		f.Found = true
 		err := rows.Scan(&f.ReadyTime)
@@ -103,8 +103,8 @@ func (c *session) nextLeaseEnd(ctx context.Context, queueID int64, negPriority i
 	list := args(
 		arg("queue_id", queueID),
 		arg("neg_priority", negPriority),
-		arg("ready_time", c.s.engine.Values.Time(before)),
-		arg("now", c.s.engine.Values.Time(now)),
+		arg("ready_time", c.store.engine.Values.Time(before)),
+		arg("now", c.store.engine.Values.Time(now)),
 	)
 	err := c.one(ctx, qProbeLeases, list, &end)
 	return end.Time.UTC(), err

@@ -110,8 +110,8 @@ func (c *session) unpark(ctx context.Context, messages []requeued, now time.Time
 		return nil
 	}
 	ids := core.Map(messages, func(m requeued) int64 { return m.id })
-	err := c.execExpect(ctx, qKeyPromote, len(ids), c.ids(ids), arg("now", c.s.engine.Values.Time(now)))
-	if err != nil && c.s.runner.Duplicate(err) {
+	err := c.execExpect(ctx, qKeyPromote, len(ids), c.ids(ids), arg("now", c.store.engine.Values.Time(now)))
+	if err != nil && c.store.runner.Duplicate(err) {
 		return ErrConflict // another message of the key was promoted after readKeys ran
 	}
 	if err != nil {

@@ -79,7 +79,7 @@ func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int64, rows 
 	var list [][]any
 	for _, m := range rows {
 		if m.IdempotencyKey != "" {
-			list = append(list, []any{queueID, c.s.engine.Values.NameText(m.IdempotencyKey), m.Ref.Position})
+			list = append(list, []any{queueID, c.store.engine.Values.NameText(m.IdempotencyKey), m.Ref.Position})
 		}
 	}
 	if len(list) == 0 {

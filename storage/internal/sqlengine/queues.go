@@ -91,7 +91,7 @@ func (c *session) queueBy(ctx context.Context, q statement, key Arg) (storage.Qu
 }
 
 func (c *session) queueByName(ctx context.Context, name string) (storage.Queue, error) {
-	return c.queueBy(ctx, qQueueGet, arg("name", c.s.engine.Values.Name(name)))
+	return c.queueBy(ctx, qQueueGet, arg("name", c.store.engine.Values.Name(name)))
 }
 
 func (c *session) queueByID(ctx context.Context, id int64) (storage.Queue, error) {
@@ -99,7 +99,7 @@ func (c *session) queueByID(ctx context.Context, id int64) (storage.Queue, error
 }
 
 func (c *session) lockQueue(ctx context.Context, name string) (storage.Queue, error) {
-	return c.queueBy(ctx, qQueueLock, arg("name", c.s.engine.Values.Name(name)))
+	return c.queueBy(ctx, qQueueLock, arg("name", c.store.engine.Values.Name(name)))
 }
 
 // CreateQueue implements storage.Queues.

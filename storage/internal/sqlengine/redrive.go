@@ -93,7 +93,7 @@ func (c *session) redrive(ctx context.Context, p *storage.RedriveParams, locked 
 		switch {
 		case flow.Waits():
 			waitsFor = waitsForBatch
-			callbacks = append(callbacks, []any{id, flow.Encode(), c.s.engine.Values.NameText(flow.AfterBatch)})
+			callbacks = append(callbacks, []any{id, flow.Encode(), c.store.engine.Values.NameText(flow.AfterBatch)})
 		case m.OrderingKey != "":
 			waitsFor = waitsForKey
 		default:
@@ -104,7 +104,7 @@ func (c *session) redrive(ctx context.Context, p *storage.RedriveParams, locked 
 		moved = append(moved, []any{id, after, keys.byName[core.Key{QueueID: p.QueueID, Name: m.OrderingKey}], waitsFor})
 		deleted = append(deleted, id)
 	}
-	v := c.s.engine.Values
+	v := c.store.engine.Values
 	copied, err := c.exec(ctx, qRedriveCopy, c.list(moved), arg("now", v.Time(now)), arg("max_attempts", p.MaxAttempts))
 	if err != nil {
 		return err

@@ -50,7 +50,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			renewals[n] = append(c.claimRow(claims[l.item]), ceilDuration(it.Lease).Microseconds(), it.MaxLease.Microseconds(), it.MaxAttemptDuration.Microseconds())
 			if it.Checkpoint.HasData || it.Checkpoint.HasProgress {
 				renew = qRenewCheckpoint
-				renewals[n] = withCheckpoint(c.s.engine.Values, renewals[n], it.Checkpoint)
+				renewals[n] = withCheckpoint(c.store.engine.Values, renewals[n], it.Checkpoint)
 			}
 			leases[n] = []any{l.item, core.IDOf(it.Ref.Position)}
 		}

@@ -63,7 +63,7 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 	if err := b.replaceRefused(ctx, versions, last); err != nil {
 		return err
 	}
-	if found, err := b.c.supersede(ctx, versions, b.now); err != nil || !found {
+	if found, err := b.session.supersede(ctx, versions, b.now); err != nil || !found {
 		return err
 	}
 	var (
@@ -86,16 +86,16 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 			admit = append(admit, v)
 		}
 	}
-	if err := b.c.pipeline(ctx, b.c.writeSteps(qReplaceSet, set)...); err != nil {
+	if err := b.session.pipeline(ctx, b.session.writeSteps(qReplaceSet, set)...); err != nil {
 		return err
 	}
-	if _, err := b.c.promote(ctx, lockedKeys{ids: keyIDs}); err != nil || len(places) == 0 {
+	if _, err := b.session.promote(ctx, lockedKeys{ids: keyIDs}); err != nil || len(places) == 0 {
 		return err
 	}
-	if _, err := b.c.exec(ctx, qReplacePlace, b.c.list(places)); err != nil {
+	if _, err := b.session.exec(ctx, qReplacePlace, b.session.list(places)); err != nil {
 		return err
 	}
-	return b.c.takeSlots(ctx, admit)
+	return b.session.takeSlots(ctx, admit)
 }
 
 // takeSlots gives each version the slot of the member that it has replaced. Otherwise a key that
@@ -117,7 +117,7 @@ func (c *session) takeSlots(ctx context.Context, versions []*version) error {
 // since their refusal. Ingestion stores them as cancelled messages. last maps the id of a key to the
 // index of its version.
 func (b *batch) replaceRefused(ctx context.Context, versions []*version, last map[int64]int) error {
-	c := b.c
+	c := b.session
 	var marked [][]any
 	handled := map[int64]bool{}
 	for i := range b.rows {
@@ -128,7 +128,7 @@ func (b *batch) replaceRefused(ctx context.Context, versions []*version, last ma
 		if b.rows != nil {
 			seq = b.rows[last[v.keyID]].id
 		}
-		params := args(arg("queue_id", v.ref.QueueID), arg("name", c.s.engine.Values.Name(v.key)), arg("seq", seq))
+		params := args(arg("queue_id", v.ref.QueueID), arg("name", c.store.engine.Values.Name(v.key)), arg("seq", seq))
 		return queryStep(qReplaceFindRefused, params, func(rows Row) error {
 			var (
 				id   int64
@@ -161,7 +161,7 @@ func (c *session) supersede(ctx context.Context, versions []*version, now time.T
 	for _, v := range versions {
 		id := arg("id", core.IDOf(v.ref.Position))
 		limit := arg("limit", core.MaxReplaced+1)
-		name := arg("name", c.s.engine.Values.Name(v.key))
+		name := arg("name", c.store.engine.Values.Name(v.key))
 		steps = append(steps,
 			queryStep(qReplaceFind, args(arg("key_id", v.keyID), id, limit), v.scanOlder(live)),
 			queryStep(qReplaceFindDead, args(arg("queue_id", v.ref.QueueID), name, id, limit), v.scanOlder(dead)))
@@ -276,7 +276,7 @@ func (c *session) supersedeDead(ctx context.Context, found map[int64]*version, n
 	if err != nil {
 		return err
 	}
-	return c.pipeline(ctx, c.writeSteps(qReplaceDead, cancelled, arg("now", c.s.engine.Values.Time(now)))...)
+	return c.pipeline(ctx, c.writeSteps(qReplaceDead, cancelled, arg("now", c.store.engine.Values.Time(now)))...)
 }
 
 // resumeReplacing continues what supersede has left undone for the given locked keys.

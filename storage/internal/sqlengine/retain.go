@@ -167,7 +167,7 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 // lockExpired locks and returns up to limit of the queue's oldest rows in the given time range,
 // skipping locked rows.
 func (c *session) lockExpired(ctx context.Context, queueID int64, k retentionRule, from, until time.Time, limit int) ([]expiredRow, error) {
-	v := c.s.engine.Values
+	v := c.store.engine.Values
 	var rows []expiredRow
 	params := args(arg("queue_id", queueID), arg("from", v.Time(from)), arg("until", v.Time(until)), arg("limit", int64(limit)))
 	err := c.each(ctx, k.find, params, func(r Row) error {
@@ -185,7 +185,7 @@ func (c *session) lockExpired(ctx context.Context, queueID int64, k retentionRul
 func (c *session) expiredList(rows []expiredRow) Arg {
 	list := make([][]any, len(rows))
 	for i, o := range rows {
-		list[i] = []any{o.id, c.s.engine.Values.TokenText(o.token)}
+		list[i] = []any{o.id, c.store.engine.Values.TokenText(o.token)}
 	}
 	return c.list(list)
 }

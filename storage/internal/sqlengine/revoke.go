@@ -65,7 +65,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 		claimed sql.NullTime
 	)
 	err := c.one(ctx, qRevokeRead, args(arg("queue_id", p.Ref.QueueID), arg("id", core.IDOf(p.Ref.Position))),
-		t.after(&now, c.s.engine.Values.ScanToken(&token), &out.WorkerID,
+		t.after(&now, c.store.engine.Values.ScanToken(&token), &out.WorkerID,
 			&attempt.CancelRequested, &attempt.Expired, &attempt.Number, &attempt.Max, &claimed)...)
 	if errors.Is(err, sql.ErrNoRows) {
 		return rollback, nil
@@ -85,12 +85,12 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	attempt.Replaced = t.replaced
 	outcome, reason := core.DecideRevoke(p.Refund, attempt)
 	end := deadMove{ref: p.Ref, ties: t, state: core.StateAfter(outcome), reason: reason, action: storage.ActionRevoke, refund: p.Refund}
-	clock := arg("now", c.s.engine.Values.Time(out.Now))
+	clock := arg("now", c.store.engine.Values.Time(out.Now))
 	var available any
 	if outcome == storage.OutcomeReleased {
 		available = jsonTime(out.Now)
 		err = c.execExpect(ctx, qRevokeRequeue, 1, arg("queue_id", p.Ref.QueueID), arg("id", core.IDOf(p.Ref.Position)),
-			arg("token", c.s.engine.Values.Token(token)), arg("refund", p.Refund), clock)
+			arg("token", c.store.engine.Values.Token(token)), arg("refund", p.Refund), clock)
 		if err == nil {
 			err = c.awaitSlots(ctx, requeued{ties: t, queueID: p.Ref.QueueID, id: core.IDOf(p.Ref.Position)})
 		}
@@ -104,7 +104,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 		return rollback, err
 	}
 	history := [][]any{{
-		core.IDOf(p.Ref.Position), c.s.engine.Values.TokenText(token), p.Ref.QueueID, available,
+		core.IDOf(p.Ref.Position), c.store.engine.Values.TokenText(token), p.Ref.QueueID, available,
 		storage.ActionRevoke, outcome, end.reason,
 	}}
 	if err := c.execExpect(ctx, qSettleHistory, 1, c.list(history), clock); err != nil {

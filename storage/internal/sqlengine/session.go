@@ -12,8 +12,8 @@ import (
 type session struct {
 	changes
 
-	s    *Store
-	conn Conn
+	store *Store
+	conn  Conn
 }
 
 // arg returns a named statement argument.
@@ -66,7 +66,7 @@ const (
 // read calls fn to run read-only statements. It may call fn again after a failure, so fn must start
 // by resetting its results.
 func (s *Store) read(ctx context.Context, op string, fn func(c *session) error) error {
-	return s.runner.Read(ctx, op, func(conn Conn) error { return fn(&session{s: s, conn: conn}) })
+	return s.runner.Read(ctx, op, func(conn Conn) error { return fn(&session{store: s, conn: conn}) })
 }
 
 // write runs fn in a transaction, which rolls back if fn fails or returns rollback. The transaction
@@ -82,7 +82,7 @@ func (s *Store) writeBulk(ctx context.Context, op string, fn func(c *session) (t
 
 func (s *Store) txFunc(fn func(c *session) (txAction, error)) TxFunc {
 	return func(conn Conn) (bool, error) {
-		action, err := fn(&session{s: s, conn: conn})
+		action, err := fn(&session{store: s, conn: conn})
 		return action == commit, err
 	}
 }

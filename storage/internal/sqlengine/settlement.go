@@ -105,7 +105,7 @@ func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement
 	rows := make([][]any, len(indexes))
 	for k, i := range indexes {
 		it := &items[i]
-		rows[k] = []any{i, it.Ref.QueueID, core.IDOf(it.Ref.Position), c.s.engine.Values.TokenText(it.Token)}
+		rows[k] = []any{i, it.Ref.QueueID, core.IDOf(it.Ref.Position), c.store.engine.Values.TokenText(it.Token)}
 	}
 	var (
 		found []settleRow
@@ -177,12 +177,12 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 		history                  = make([][]any, 0, len(all))
 		finished                 []int64
 		heads                    []deadHead
-		clock                    = arg("now", c.s.engine.Values.Time(now))
+		clock                    = arg("now", c.store.engine.Values.Time(now))
 	)
 	for _, d := range all {
 		it := &items[d.item]
 		id := core.IDOf(it.Ref.Position)
-		token := c.s.engine.Values.TokenText(it.Token)
+		token := c.store.engine.Values.TokenText(it.Token)
 		if it.Error != "" && (it.Action == storage.ActionComplete || it.Action == storage.ActionRelease) {
 			errorTexts = append(errorTexts, []any{id, it.Ref.QueueID, token, it.Error, it.ReasonCode})
 		}

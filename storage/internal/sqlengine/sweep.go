@@ -134,7 +134,7 @@ func (c *session) findDue(ctx context.Context, p storage.SweepParams, now Arg) (
 func (c *session) sweepPage(ctx context.Context, after storage.SweepCursor, limit int, now Arg) (due []storage.SweepCursor, err error) {
 	list := args(
 		arg("queue_id", after.Ref.QueueID),
-		arg("after_time", c.s.engine.Values.Time(after.Time)),
+		arg("after_time", c.store.engine.Values.Time(after.Time)),
 		arg("after", core.IDOf(after.Ref.Position)),
 		arg("limit", int64(limit)),
 		now,

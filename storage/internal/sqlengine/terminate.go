@@ -39,7 +39,7 @@ func (c *session) moveToDead(ctx context.Context, now time.Time, moves []deadMov
 		rows[i] = []any{ids[i], b.ref.QueueID, b.state, b.reason, b.action, flag(b.refund)}
 	}
 	return c.pipeline(
-		ctx, expectStep(qDeadCopy, len(rows), c.list(rows), arg("now", c.s.engine.Values.Time(now))), expectStep(qMessageDelete, len(ids), c.ids(ids)),
+		ctx, expectStep(qDeadCopy, len(rows), c.list(rows), arg("now", c.store.engine.Values.Time(now))), expectStep(qMessageDelete, len(ids), c.ids(ids)),
 	)
 }
 
@@ -112,7 +112,7 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 	if err != nil || len(ended) == 0 {
 		return nil, err
 	}
-	if err := c.pipeline(ctx, c.writeSteps(qSweepRequeue, members, arg("now", c.s.engine.Values.Time(now)))...); err != nil {
+	if err := c.pipeline(ctx, c.writeSteps(qSweepRequeue, members, arg("now", c.store.engine.Values.Time(now)))...); err != nil {
 		return nil, err
 	}
 	if err := c.moveToDead(ctx, now, moves); err != nil {
