@@ -102,11 +102,14 @@ func (s *Store) finishBatch(ctx context.Context, marks []mark, out *storage.Appl
 		var n int
 		n, marks, err = s.finishOnce(ctx, marks, out)
 		done += n
-		if err != nil || len(marks) == 0 {
+		if err != nil {
+			return done, err
+		}
+		if len(marks) == 0 {
 			break
 		}
 	}
-	return done, err
+	return done, nil
 }
 
 // markedMessage is a locked message that has a row in the marked table (see [mark]).
@@ -135,8 +138,11 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Apply
 		done = 0
 		busy = nil
 		locked, err := c.lockMarks(ctx, marks)
-		if err != nil || len(locked) == 0 {
+		if err != nil {
 			return rollback, err
+		}
+		if len(locked) == 0 {
+			return rollback, nil
 		}
 		var ids []int64
 		for _, m := range locked {
@@ -149,8 +155,11 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Apply
 			return rollback, err
 		}
 		var cleared []int64
-		if cleared, busy, err = c.finish(ctx, locked, keys, &res); err != nil || len(cleared) == 0 {
+		if cleared, busy, err = c.finish(ctx, locked, keys, &res); err != nil {
 			return rollback, err
+		}
+		if len(cleared) == 0 {
+			return rollback, nil
 		}
 		done = len(cleared)
 		if err := c.execExpect(ctx, qMarkDelete, len(cleared), c.ids(cleared)); err != nil {

@@ -50,8 +50,11 @@ func (s *Store) examineBatch(ctx context.Context, key core.Key) (out examinedBat
 			return rollback, err
 		}
 		records, now, err := c.lockBatches(ctx, key)
-		if err != nil || records[key] == nil {
+		if err != nil {
 			return rollback, err
+		}
+		if records[key] == nil {
+			return rollback, nil
 		}
 		incoming, err := c.incomingMembers(ctx, key, records[key], 1)
 		if err != nil {
@@ -91,8 +94,11 @@ func (c *session) lockCallbacks(ctx context.Context, key core.Key) (callbacks []
 	}
 	ids, err := c.queryIDs(ctx, qCallbackFind, arg("queue_id", key.QueueID), arg("name", c.store.engine.Values.Name(key.Name)),
 		arg("strict", !b.HoldsStrict()), arg("limit", maxReleased))
-	if err != nil || len(ids) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(ids) == 0 {
+		return nil, nil
 	}
 	err = c.each(ctx, qCallbackLock, args(c.ids(ids)), func(rows Row) error {
 		m := &callback{requeued: requeued{queueID: key.QueueID}}

@@ -159,8 +159,11 @@ func (c *session) updateBatches(ctx context.Context) (txAction, error) {
 	}
 	// Apply neither closes nor cancels a batch, so it has not changed the refusals.
 	if c.arrivals != nil {
-		if err := c.arrivals.checkBatches(ctx, records, created); err != nil || c.arrivals.refusal != 0 {
+		if err := c.arrivals.checkBatches(ctx, records, created); err != nil {
 			return rollback, err
+		}
+		if c.arrivals.refusal != 0 {
+			return rollback, nil
 		}
 	}
 	return commit, nil
@@ -223,7 +226,9 @@ func (b *batch) cancelInherited(ctx context.Context) error {
 	var moves []deadMove
 	for _, i := range b.New {
 		m := &b.messages[i]
-		if record := records[batchKey(m.Batch)]; m.BatchInherited && !b.ended[i] && record != nil && record.Cancelled {
+		record := records[batchKey(m.Batch)]
+		batchCancelled := record != nil && record.Cancelled
+		if m.BatchInherited && !b.ended[i] && batchCancelled {
 			b.Items[i].State = storage.StateCancelled
 			moves = append(moves, b.end(i, storage.StateCancelled, storage.DeadReasonNone))
 		}
@@ -239,8 +244,11 @@ func (s *Store) GetBatch(ctx context.Context, ref storage.BatchRef) (out storage
 		out, exact, err = c.readBatch(ctx, ref)
 		return err
 	})
-	if err != nil || exact {
+	if err != nil {
 		return out, err
+	}
+	if exact {
+		return out, nil
 	}
 	err = s.write(ctx, "get batch", func(c *session) (txAction, error) {
 		b, incoming, _, err := c.lockKnownBatch(ctx, batchKey(ref))
@@ -283,7 +291,8 @@ func (c *session) readBatch(ctx context.Context, ref storage.BatchRef) (out stor
 	}
 	first := before.public(key)
 	out = after.public(key)
-	exact = incoming == 0 || (first.Unfinished == out.Unfinished && first.Outcome == out.Outcome && first.Released == out.Released)
+	unchanged := first.Unfinished == out.Unfinished && first.Outcome == out.Outcome && first.Released == out.Released
+	exact = incoming == 0 || unchanged
 	out.Unfinished += incoming
 	return out, exact, nil
 }
@@ -345,7 +354,8 @@ func (c *session) lockKnownBatch(ctx context.Context, key core.Key) (b *core.Bat
 	if err := c.pipeline(ctx, home.readStep(c, []int64{key.QueueID})); err != nil {
 		return nil, 0, now, err
 	}
-	if records[key] == nil || !home.has(key.QueueID) || (!existed && incoming == 0) {
+	neverUsed := !existed && incoming == 0
+	if records[key] == nil || !home.has(key.QueueID) || neverUsed {
 		return nil, 0, now, storage.ErrBatchNotFound
 	}
 	return records[key], incoming, now, nil

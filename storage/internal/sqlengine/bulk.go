@@ -109,8 +109,11 @@ func (s *Store) changeInBulk(ctx context.Context, b *bulk) (out storage.BulkResu
 				return rollback, err
 			}
 			out.Now, err = c.now(ctx)
-			if err != nil || len(locked) == 0 {
+			if err != nil {
 				return rollback, err
+			}
+			if len(locked) == 0 {
+				return rollback, nil
 			}
 			if err := b.change(c, locked, keys, &out); err != nil {
 				return rollback, err

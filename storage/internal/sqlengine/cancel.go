@@ -27,8 +27,11 @@ func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResu
 		// the locked row belongs to such a message.
 		m, err := c.message(ctx, ref, false)
 		out.State = m.State
-		if err != nil || !locked {
+		if err != nil {
 			return rollback, err
+		}
+		if !locked {
+			return rollback, nil
 		}
 		return c.cancel(ctx, &out, keys)
 	})
@@ -117,7 +120,8 @@ func (s *Store) withMessageLock(
 			if live, locked, err = c.tryRow(ctx, ref); err != nil {
 				return rollback, err
 			}
-			if done = locked || !live; !done {
+			done = locked || !live
+			if !done {
 				return rollback, nil
 			}
 			return fn(c, keys, locked)

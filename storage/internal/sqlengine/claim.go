@@ -62,7 +62,8 @@ func (s *Store) claimOnce(ctx context.Context, k *claimer) error {
 	if err := s.read(ctx, "claim", func(c *session) error { return k.probe(ctx, c) }); err != nil {
 		return err
 	}
-	if !k.hasReplay && (k.paused || (!k.due && k.from == nil)) {
+	hasWork := !k.paused && (k.due || k.from != nil)
+	if !k.hasReplay && !hasWork {
 		k.res.End = !k.paused
 		k.served = true
 		return nil
@@ -136,7 +137,8 @@ func segments(cursors []storage.ScanCursor) []segment {
 	})
 	all := []segment{{negPriority: math.MinInt32 - 1, ready: earliest, last: math.MaxInt32 + 1}}
 	for _, h := range sorted {
-		negPriority, end := -int64(h.Priority), &all[len(all)-1]
+		negPriority := -int64(h.Priority)
+		end := &all[len(all)-1]
 		if negPriority == end.negPriority {
 			continue // of two cursors for one priority, keep the earlier
 		}
@@ -160,7 +162,8 @@ func (c *claimer) probe(ctx context.Context, sess *session) error {
 	// Check parts[0] and parts[1] together, so that a queue with one priority needs only one
 	// statement. parts[1] starts at the first scan cursor, and parts[0] covers all higher priorities.
 	for n := min(1, len(parts)-1); n < len(parts); n++ {
-		part, first := parts[n], parts[n].negPriority
+		part := parts[n]
+		first := part.negPriority
 		if n == 1 {
 			first = parts[0].negPriority
 		}
@@ -225,7 +228,8 @@ func (c *claimer) run(ctx context.Context) (txAction, error) {
 		if l, err = c.session.readAllowance(ctx, c.params.QueueID, want); err != nil {
 			return rollback, err
 		}
-		allowed, wrote = l.allowed, wrote || l.wrote
+		allowed = l.allowed
+		wrote = wrote || l.wrote
 		if l.queue.Paused {
 			return txAction(wrote), nil
 		}
@@ -234,8 +238,11 @@ func (c *claimer) run(ctx context.Context) (txAction, error) {
 		c.reserveClaimIDs()
 	}
 	selected, err := c.selectCandidates(ctx, allowed)
-	if err != nil || c.idConflict {
+	if err != nil {
 		return rollback, err
+	}
+	if c.idConflict {
+		return rollback, nil
 	}
 	claimed := c.assign(selected)
 	var steps []step
@@ -320,19 +327,26 @@ func (c *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 		return nil, nil
 	}
 	candidates, moreDue, err := c.lockDue(ctx, max(limit, dueBatch))
-	if err != nil || c.idConflict {
+	if err != nil {
 		return nil, err
 	}
+	if c.idConflict {
+		return nil, nil
+	}
 	ready, err := c.lockReady(ctx, limit)
-	if err != nil || c.idConflict {
+	if err != nil {
 		return nil, err
+	}
+	if c.idConflict {
+		return nil, nil
 	}
 	candidates = append(candidates, ready...)
 	slices.SortFunc(candidates, compareCandidates)
 	var selected, unselected []candidate
 	truncated := false
 	for _, m := range candidates {
-		if m.claimable && !truncated && len(selected) < limit && c.size.Add(&c.params, m.wireBytes, m.payloadBytes) {
+		hasRoom := !truncated && len(selected) < limit
+		if m.claimable && hasRoom && c.size.Add(&c.params, m.wireBytes, m.payloadBytes) {
 			selected = append(selected, m)
 			continue
 		}
@@ -352,15 +366,20 @@ func (c *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 // Once core.MayRequeue returns false, lockReady returns those messages without moving them.
 func (c *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, err error) {
 	v := c.session.store.engine.Values
-	for parts, rounds := c.from, 0; len(parts) > 0 && len(ready) < limit; {
+	parts := c.from
+	rounds := 0
+	for len(parts) > 0 && len(ready) < limit {
 		var found []candidate
 		part := parts[0]
 		err := c.lock(ctx, qClaimLock, &found, args(
 			arg("queue_id", c.params.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), arg("last_neg_priority", part.last),
 			arg("limit", int64(limit-len(ready))),
 		))
-		if err != nil || c.idConflict {
+		if err != nil {
 			return nil, err
+		}
+		if c.idConflict {
+			return nil, nil
 		}
 		if core.MayRequeue(rounds, c.res.Requeued) && slices.ContainsFunc(found, func(m candidate) bool { return !m.claimable }) {
 			if err := c.requeue(ctx, part); err != nil {
@@ -410,8 +429,11 @@ func (c *claimer) requeue(ctx context.Context, part segment) error {
 			c.res.Requeued = append(c.res.Requeued, positions[id])
 		}
 	}
-	if err != nil || len(list) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(list) == 0 {
+		return nil
 	}
 	c.moved = true
 	return c.session.execExpect(ctx, qClaimMove, len(list), c.session.list(list))
@@ -467,7 +489,8 @@ func (c *session) lease(ctx context.Context, claimers []*claimer, extra []step) 
 		unread = map[storage.Token]*storage.Claimed{}
 	)
 	for _, k := range claimers {
-		steps = append(append(steps, k.moveSelected(k.selected)...), k.recordExpired(k.selected)...)
+		steps = append(steps, k.moveSelected(k.selected)...)
+		steps = append(steps, k.recordExpired(k.selected)...)
 		for i, out := range k.res.Calls {
 			if out.Status != storage.ClaimServed {
 				continue

@@ -47,8 +47,11 @@ func (c *claimer) lockDue(ctx context.Context, limit int) (due []candidate, more
 	}
 	now := arg("now", c.session.store.engine.Values.Time(c.res.Now))
 	err = c.lock(ctx, qClaimDue, &due, args(arg("queue_id", c.params.QueueID), now, arg("limit", int64(limit))))
-	if err != nil || c.idConflict {
+	if err != nil {
 		return nil, false, err
+	}
+	if c.idConflict {
+		return nil, false, nil
 	}
 	more = len(due) == limit
 	if more {
@@ -85,8 +88,11 @@ func (c *claimer) lockDueByPriority(ctx context.Context, last int64, limit int) 
 				arg("queue_id", c.params.QueueID), now, arg("neg_priority", first), arg("limit", int64(limit-len(due))),
 			))
 		}
-		if err != nil || len(due) == limit {
+		if err != nil {
 			return due, err
+		}
+		if len(due) == limit {
+			return due, nil
 		}
 		first++
 	}

@@ -28,7 +28,8 @@ const (
 
 // joinShared tries to serve k together with concurrent claims on other queues.
 func (s *Store) joinShared(ctx context.Context, k *claimer) error {
-	if _, alone := s.ungrouped.Load(k.params.QueueID); alone || !k.params.Combine || !s.engine.ShareClaims {
+	_, alone := s.ungrouped.Load(k.params.QueueID)
+	if alone || !k.params.Combine || !s.engine.ShareClaims {
 		return nil
 	}
 	wanted := core.Wanted(k.params.Calls, core.ServedCalls(len(k.params.Calls)))
@@ -67,11 +68,13 @@ func (s *Store) claimTogether(ctx context.Context, group []*claimer) error {
 	}
 	var takers, leased []*claimer
 	for i, k := range group {
-		switch p := &peeks[i]; {
+		p := &peeks[i]
+		tooLarge := p.bytes > core.MaxGroupBytes/int64(len(group))
+		switch {
 		case !p.exists || k.hasReplay:
 		case k.paused:
 			k.served = true
-		case k.limited || k.due || p.stuck || p.bytes > core.MaxGroupBytes/int64(len(group)):
+		case k.limited || k.due || p.stuck || tooLarge:
 		case len(p.found) == 0:
 			k.res.End = true
 			k.served = true

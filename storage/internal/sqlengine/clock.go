@@ -66,8 +66,11 @@ func (c *session) findAhead(ctx context.Context, after int64, limit int) (ahead 
 func (s *Store) correctTimes(ctx context.Context, ids []int64) error {
 	return s.writeBulk(ctx, "correct times", func(c *session) (txAction, error) {
 		locked, now, err := c.tryLockMessages(ctx, ids)
-		if err != nil || len(locked) == 0 {
+		if err != nil {
 			return rollback, err
+		}
+		if len(locked) == 0 {
+			return rollback, nil
 		}
 		_, err = c.exec(ctx, qClockCorrect, c.ids(slices.Sorted(maps.Keys(locked))), arg("now", s.engine.Values.Time(now)))
 		return commit, err

@@ -46,8 +46,12 @@ func (s *Store) acquireWriter(ctx context.Context) (*sql.Conn, error) {
 	if s.options.Logins != nil {
 		logins = s.options.Logins.Load()
 	}
-	if err != nil || (logins == s.counters.logins.Load() && !s.counters.due.Load()) {
+	if err != nil {
 		return conn, err
+	}
+	checked := logins == s.counters.logins.Load() && !s.counters.due.Load()
+	if checked {
+		return conn, nil
 	}
 	if err := s.repairCounters(ctx, conn); err != nil {
 		Discard(conn) // a repair may have left its transaction open

@@ -1,7 +1,6 @@
 package sqlengine
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"slices"
@@ -51,8 +50,12 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 				return rollback, err
 			}
 		}
-		if n, err := c.exec(ctx, qQueueDelete, arg("queue_id", q.ID)); err != nil || n == 0 {
-			return rollback, cmp.Or(err, storage.ErrQueueNotFound)
+		n, err := c.exec(ctx, qQueueDelete, arg("queue_id", q.ID))
+		if err != nil {
+			return rollback, err
+		}
+		if n == 0 {
+			return rollback, storage.ErrQueueNotFound
 		}
 		_, err = c.exec(ctx, qTombstoneAdd, arg("queue_id", q.ID))
 		return commit, err
@@ -134,8 +137,12 @@ func (c *session) clearRows(ctx context.Context, queueID int64, limit int) (foun
 		return true, c.clearDead(ctx, queueID, ids)
 	}
 	for _, table := range []struct{ batch statement }{{qClearCompleted}, {qClearHistory}, {qClearKeys}, {qClearSlots}, {qClearLimit}, {qClearBatches}} {
-		if n, err := c.exec(ctx, table.batch, params...); err != nil || n > 0 {
+		n, err := c.exec(ctx, table.batch, params...)
+		if err != nil {
 			return n > 0, err
+		}
+		if n > 0 {
+			return true, nil
 		}
 	}
 	return false, nil

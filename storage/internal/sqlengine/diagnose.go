@@ -35,7 +35,9 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim,
 			{d.readFinished, unexplained},
 			{d.readLive, unexplained},
 			{d.readOthers, func(f *core.Facts) bool {
-				return f.State == storage.StatePending && f.Attempt > 0 && !f.Locked && !f.TokenMatches && f.History.Action == 0
+				claimedBefore := f.State == storage.StatePending && f.Attempt > 0
+				tokenUnknown := !f.TokenMatches && f.History.Action == 0
+				return claimedBefore && !f.Locked && tokenUnknown
 			}},
 		} {
 			var list [][]any
@@ -77,8 +79,11 @@ func (d diagnosis) readLive(c *session, list [][]any) step {
 		)
 		f := core.Facts{Found: true}
 		err := rows.Scan(&i, &created, &keyed, &f.Locked, &f.State, &f.TokenMatches, &f.Attempt, &outcome, &action, &reason, &settled, &delay)
-		if err != nil || keyed != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
+		if err != nil {
 			return err
+		}
+		if keyed != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
+			return nil
 		}
 		if f.State == storage.StateSettling {
 			f.Row = core.Record{
@@ -118,8 +123,11 @@ func (d diagnosis) readFinished(c *session, list [][]any) step {
 		)
 		f := core.Facts{Found: true}
 		err := rows.Scan(&i, &created, &keyed, &f.State, &f.TokenMatches, &f.Row.Action, &f.Row.DeadReason, &settled, &followUps)
-		if err != nil || keyed != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
+		if err != nil {
 			return err
+		}
+		if keyed != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
+			return nil
 		}
 		f.Row.SettleTime = utc(settled)
 		f.Row.Outcome = core.OutcomeOf(f.State)

@@ -53,9 +53,13 @@ func (s keyDriver) Woken(ctx context.Context, limit int) (out core.WokenKeys, er
 		out.Now = out.Now.UTC()
 		out.First = first.Time
 		*s.firstBatchWake = utc(firstBatch)
-		if err != nil || !first.Valid || first.Time.After(out.Now) {
+		if err != nil {
 			out.Next = utc(first)
 			return err
+		}
+		if !first.Valid || first.Time.After(out.Now) {
+			out.Next = utc(first)
+			return nil
 		}
 		now := arg("now", s.engine.Values.Time(out.Now))
 		return c.pipeline(ctx,
@@ -210,8 +214,11 @@ func (c *session) setWakeTimes(ctx context.Context, rows [][]any) error {
 // tryWake locks and wakes the given keys, and returns those that it could lock.
 func (c *session) tryWake(ctx context.Context, keys map[int64]core.Key) ([]int64, error) {
 	var locked lockedKeys
-	if err := c.lockSorted(ctx, keys, skipLocked, &locked); err != nil || len(locked.ids) == 0 {
+	if err := c.lockSorted(ctx, keys, skipLocked, &locked); err != nil {
 		return nil, err
+	}
+	if len(locked.ids) == 0 {
+		return nil, nil
 	}
 	now, err := c.now(ctx)
 	if err != nil {

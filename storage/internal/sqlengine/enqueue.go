@@ -25,8 +25,12 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		return storage.EnqueueResult{Now: now}, err
 	}
 	if p.FindLocked && p.LockWait > 0 {
-		if out, found, err := s.findLocked(ctx, p.Messages); found || err != nil {
+		out, found, err := s.findLocked(ctx, p.Messages)
+		if err != nil {
 			return out, err
+		}
+		if found {
+			return out, nil
 		}
 	}
 	names := core.OrderingKeys(p.Messages)
@@ -34,8 +38,12 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	var b batch
 	enqueue := func(policy lockPolicy) error {
 		if s.db != nil && fresh.isSingleInsert() { // only a pool has round trips to save
-			if done, err := s.enqueueDirectly(ctx, &b, fresh); done || err != nil {
+			done, err := s.enqueueDirectly(ctx, &b, fresh)
+			if err != nil {
 				return err
+			}
+			if done {
+				return nil
 			}
 		}
 		_, err := s.change(ctx, "enqueue", TxEnqueue, func(c *session) (txAction, error) {
@@ -67,8 +75,12 @@ func (s *Store) enqueueDirectly(ctx context.Context, b *batch, fresh batch) (don
 		*b = fresh
 		b.session = c
 		owners, err := b.lockIdempotencyKeys(ctx, b.queuesStep())
-		if done = len(owners) == 0; err != nil || !done {
+		done = len(owners) == 0
+		if err != nil {
 			return err
+		}
+		if !done {
+			return nil
 		}
 		b.planWith(nil)
 		rows, err = b.buildRows(ctx, nil)
@@ -106,14 +118,20 @@ func (b *batch) enqueue(ctx context.Context, names []core.Key, policy lockPolicy
 	if b.Reused {
 		return rollback, b.checkQueues(ctx)
 	}
-	if err := b.insertNew(ctx, keys.byName); err != nil || len(b.New) == 0 {
+	if err := b.insertNew(ctx, keys.byName); err != nil {
 		return rollback, err
+	}
+	if len(b.New) == 0 {
+		return rollback, nil
 	}
 	if err := b.cancelInherited(ctx); err != nil {
 		return rollback, err
 	}
-	if err := b.replace(ctx, keys.byName); err != nil || len(b.ended) == 0 {
+	if err := b.replace(ctx, keys.byName); err != nil {
 		return commit, err
+	}
+	if len(b.ended) == 0 {
+		return commit, nil
 	}
 	_, err = b.session.promote(ctx, keys)
 	return commit, err
@@ -128,7 +146,8 @@ func (b *batch) isSingleInsert() bool {
 		m := &b.messages[i]
 		rows[i].Payload = m.Payload
 		rows[i].Encoded = b.encoded[i]
-		if m.Keyed() || rows[i].Flow.Valid || (m.IdempotencyKey != "" && (len(rows) > 1 || rows[i].size() > maxInsertBytes)) {
+		keyNeedsTransaction := m.IdempotencyKey != "" && (len(rows) > 1 || rows[i].size() > maxInsertBytes)
+		if m.Keyed() || rows[i].Flow.Valid || keyNeedsTransaction {
 			return false
 		}
 	}
@@ -216,8 +235,11 @@ func (c *session) newBatch(messages []storage.NewMessage) *batch {
 // keys to their ids. If there are no new messages, insertNew only reads the clock and the queues.
 func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
 	rows, err := b.buildRows(ctx, keys)
-	if err != nil || len(rows) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(rows) == 0 {
+		return nil
 	}
 	ids, err := b.session.insert(ctx, rows)
 	if err != nil {
@@ -229,8 +251,11 @@ func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
 
 // buildRows returns the rows to insert for the new messages.
 func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]MessageRow, error) {
-	if err := b.checkQueues(ctx); err != nil || len(b.New) == 0 {
+	if err := b.checkQueues(ctx); err != nil {
 		return nil, err
+	}
+	if len(b.New) == 0 {
+		return nil, nil
 	}
 	occupied, err := b.occupiedKeys(ctx, keys)
 	if err != nil {

@@ -82,8 +82,11 @@ func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) erro
 		x.Head, err = c.refAt(ctx, m.Ref.QueueID, blockedBy.Int64)
 		x.HeadState = storage.StateDead
 	}
-	if err != nil || !ready {
+	if err != nil {
 		return err
+	}
+	if !ready {
+		return nil
 	}
 	err = c.one(ctx, qExplainAhead, args(queue, id, now, arg("neg_priority", negPriority), arg("ready_time", v.Time(readyTime))), &x.Ahead)
 	if x.Ahead > core.MaxAhead {

@@ -76,8 +76,11 @@ func (c *session) findLockedOrderingKeys(ctx context.Context, names []core.Key, 
 		locked[n] = true
 		return err
 	})
-	if err != nil || len(byID) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(byID) == 0 {
+		return nil
 	}
 	ids := make([]int64, 0, len(byID))
 	for id := range byID {

@@ -38,8 +38,12 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		if err := b.plan(ctx); err != nil {
 			return rollback, err
 		}
-		if action, err := c.settle(ctx, []storage.Settlement{*it}, []int{0}, keys, &out); err != nil || action == rollback {
+		action, err := c.settle(ctx, []storage.Settlement{*it}, []int{0}, keys, &out)
+		if err != nil {
 			return rollback, err
+		}
+		if action == rollback {
+			return rollback, nil
 		}
 		if b.Reused {
 			err = b.checkQueues(ctx) // fails if a follow-up's queue has been deleted
@@ -47,8 +51,11 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 			err = b.insertFollowUps(ctx, keys)
 		}
 		out.Ready = core.AddFollowUps(&out.Items[0], b.Items)
-		if err != nil || b.Reused {
+		if err != nil {
 			return rollback, err
+		}
+		if b.Reused {
+			return rollback, nil
 		}
 		// Store the follow-ups' references, so that a retried completion can return them (S5).
 		refs := arg("follow_ups", s.engine.Values.List(core.EncodeRefs(out.Items[0].FollowUps)))

@@ -244,7 +244,8 @@ func (g *group) needsRecheck() bool {
 	if g.Limit.Paused {
 		return g.hasWaiting
 	}
-	return g.Stored.Admitted == 0 && g.Stored.WakeTime.IsZero() && len(g.Waiting) > len(g.plan.Moves)
+	wasUnused := g.Stored.Admitted == 0 && g.Stored.WakeTime.IsZero()
+	return wasUnused && len(g.Waiting) > len(g.plan.Moves)
 }
 
 // inPlace returns the members of g that are locked, pending and still where they were read.

@@ -110,8 +110,11 @@ func (b *batch) finishImported(ctx context.Context, imported []storage.Imported)
 			moves = append(moves, b.end(i, m.State, m.DeadReason))
 		}
 	}
-	if err := b.session.moveToDead(ctx, b.now, moves); err != nil || len(ids) == 0 {
+	if err := b.session.moveToDead(ctx, b.now, moves); err != nil {
 		return err
+	}
+	if len(ids) == 0 {
+		return nil
 	}
 	for _, part := range splitList(completed) {
 		err := b.session.execExpect(ctx, qImportCompleted, len(part), b.session.list(part), arg("now", b.session.store.engine.Values.Time(b.now)))

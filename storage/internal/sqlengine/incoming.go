@@ -187,7 +187,9 @@ func (s *Store) ResolveRefused(ctx context.Context, p storage.RefusedParams) (st
 
 func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incoming, reason string) (int, error) {
 	return s.changeIncoming(ctx, "ingest: refuse", func(c *session) (int64, error) {
-		if first := rows[0]; first.QueueID == 0 || (first.Batch.Key != "" && first.Batch.QueueID == 0) {
+		first := rows[0]
+		homeMissing := first.Batch.Key != "" && first.Batch.QueueID == 0
+		if first.QueueID == 0 || homeMissing {
 			missing := first.Queue
 			if first.QueueID != 0 {
 				missing = first.Batch.Queue
@@ -223,8 +225,11 @@ func (s ingestDriver) ResolveIncoming(ctx context.Context, rows []storage.Incomi
 func (c *session) discardIncoming(ctx context.Context, rows []storage.Incoming) (int64, error) {
 	refused := refusedArg(rows[0].Refusal != "")
 	ids, err := c.queryIDs(ctx, qIncomingLock, c.incomingIDs(rows), refused)
-	if err != nil || len(ids) == 0 {
+	if err != nil {
 		return 0, err
+	}
+	if len(ids) == 0 {
+		return 0, nil
 	}
 	slices.Sort(ids)
 	for _, r := range rows {

@@ -61,7 +61,8 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 func (s *Store) moveOnce(ctx context.Context, listed []storage.Incoming) (res storage.IngestResult, busy []storage.Incoming, err error) {
 	var b *batch
 	ready, err := s.change(ctx, "ingest", TxShort, func(c *session) (txAction, error) {
-		res, busy = storage.IngestResult{}, nil
+		res = storage.IngestResult{}
+		busy = nil
 		b = &batch{session: c}
 		keys, err := c.lockNames(ctx, core.Map(orderingKeys(listed), keyName), skipLocked)
 		if err != nil {
@@ -75,8 +76,11 @@ func (s *Store) moveOnce(ctx context.Context, listed []storage.Incoming) (res st
 				busy = append(busy, r)
 			}
 		}
-		if b.rows, res.Left, err = c.lockIncoming(ctx, free); err != nil || len(b.rows) == 0 {
+		if b.rows, res.Left, err = c.lockIncoming(ctx, free); err != nil {
 			return rollback, err
+		}
+		if len(b.rows) == 0 {
+			return rollback, nil
 		}
 		if err := b.ingest(ctx, keys, &res); err != nil {
 			return rollback, err

@@ -181,7 +181,10 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 	if err := c.findKeys(ctx, names, ids); err != nil {
 		return err
 	}
-	missing := slices.DeleteFunc(names, func(n core.Key) bool { _, ok := ids[n]; return ok })
+	missing := slices.DeleteFunc(names, func(n core.Key) bool {
+		_, ok := ids[n]
+		return ok
+	})
 	if len(missing) == 0 {
 		return nil
 	}
@@ -252,8 +255,11 @@ func (c *session) waitRow(ctx context.Context, ref storage.Ref) (bool, error) {
 // tryRow tries to lock an unfinished message without waiting. It reports whether the row exists and
 // whether it acquired the lock.
 func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked bool, err error) {
-	if locked, err = c.selectsMessage(ctx, qMessageTryLock, ref); err != nil || locked {
+	if locked, err = c.selectsMessage(ctx, qMessageTryLock, ref); err != nil {
 		return locked, locked, err
+	}
+	if locked {
+		return true, true, nil
 	}
 	live, err = c.selectsMessage(ctx, qMessageExists, ref)
 	return live, false, err

@@ -129,8 +129,11 @@ func (d candidateFinder) findInTable(
 		return err
 	}
 	ids, known, err := d.knownIDs(ctx, c, source, queueID, w)
-	if err != nil || (known && len(ids) == 0) {
+	if err != nil {
 		return nil, err
+	}
+	if known && len(ids) == 0 {
+		return nil, nil
 	}
 	if known {
 		err = c.each(ctx, source.byID, append(args(c.ids(ids)), filter...), add)

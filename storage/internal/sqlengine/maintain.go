@@ -46,8 +46,11 @@ func (s *Store) Maintain(ctx context.Context) error {
 		if err == nil && len(inactive) > 0 {
 			err = s.removeCalls(ctx, inactive)
 		}
-		if err != nil || len(calls) < maintainBatch {
+		if err != nil {
 			return false, err
+		}
+		if len(calls) < maintainBatch {
+			return false, nil
 		}
 		from = calls[len(calls)-1]
 		return true, nil

@@ -101,8 +101,11 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	}
 	m.Blocked = blocked
 	m.FailedAttempts = column.DecodeAttempts(history.String)
-	if err != nil || live.state != storage.StateSettling {
+	if err != nil {
 		return m, err
+	}
+	if live.state != storage.StateSettling {
+		return m, nil
 	}
 	m.DeadReason = storage.DeadReason(reason.Int16)
 	m.Result = result

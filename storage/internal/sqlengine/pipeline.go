@@ -142,7 +142,8 @@ func (st step) call(c compiled) Call {
 
 // read consumes the step's result set.
 func (st step) read(rows *sql.Rows) error {
-	count, found := int64(0), false
+	var count int64
+	found := false
 	for rows.Next() {
 		found = true
 		var err error

@@ -44,10 +44,15 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 				return err
 			}
 		}
-		for from, others := int64(-math.MaxInt32), 0; others < core.MaxProbedPriorities; {
+		from := int64(-math.MaxInt32)
+		others := 0
+		for others < core.MaxProbedPriorities {
 			negPriority, found, err := c.nextPriority(ctx, p.QueueID, from)
-			if err != nil || !found {
+			if err != nil {
 				return err
+			}
+			if !found {
+				return nil
 			}
 			from = negPriority + 1
 			if _, hasCursor := passed[negPriority]; !hasCursor {

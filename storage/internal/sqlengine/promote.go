@@ -170,7 +170,9 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (incomplet
 			if !headLocked && k.pending {
 				incomplete = true
 			}
-			if !headLocked || !head.free || head.waitsFor == waitsForKey || (ok && next.waitsFor != waitsForKey) {
+			canPark := headLocked && head.free && head.waitsFor != waitsForKey
+			nextStoppedWaiting := ok && next.waitsFor != waitsForKey
+			if !canPark || nextStoppedWaiting {
 				continue
 			}
 			// Make the current head unclaimable even if the older message that should replace it
@@ -270,8 +272,11 @@ func (c *session) blockKeys(ctx context.Context, heads []deadHead) error {
 		blocking = append(blocking, []any{keyID, position})
 		return err
 	})
-	if err != nil || len(blocking) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(blocking) == 0 {
+		return nil
 	}
 	_, err = c.exec(ctx, qKeyBlock, c.list(blocking))
 	return err

@@ -51,8 +51,11 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (out storage.B
 // messages that it deleted.
 func (c *session) purge(ctx context.Context, b *bulk, locked []lockedMessage) ([]storage.Ref, error) {
 	locked, err := c.purgeIdempotencyKeys(ctx, b.queueID, locked)
-	if err != nil || len(locked) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(locked) == 0 {
+		return nil, nil
 	}
 	for _, m := range locked {
 		if m.State == storage.StateDead {

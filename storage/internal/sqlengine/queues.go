@@ -234,8 +234,11 @@ func (s *Store) changeQueue(ctx context.Context, op, name string, fn func(c *ses
 			return rollback, err
 		}
 		changed, err := fn(c, q)
-		if err != nil || !changed {
+		if err != nil {
 			return rollback, err
+		}
+		if !changed {
+			return rollback, nil
 		}
 		if q, err = c.queueByID(ctx, q.ID); err != nil {
 			return rollback, err

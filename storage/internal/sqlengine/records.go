@@ -39,7 +39,9 @@ func (s *Store) PutRecord(ctx context.Context, p storage.PutRecordParams) error 
 	}
 	return s.write(ctx, "put record", func(c *session) (txAction, error) {
 		n, err := c.exec(ctx, q, params...)
-		if p.IfVersion != storage.AnyVersion && ((err == nil && n == 0) || (err != nil && s.runner.Duplicate(err))) {
+		unmatched := err == nil && n == 0
+		duplicate := err != nil && s.runner.Duplicate(err)
+		if p.IfVersion != storage.AnyVersion && (unmatched || duplicate) {
 			err = storage.ErrVersionMismatch
 		}
 		return commit, err
@@ -96,7 +98,8 @@ func (s *Store) RecordVersions(ctx context.Context, kind string, since time.Time
 	if since.IsZero() {
 		since = time.Unix(0, 0) // the zero time would be bound as NULL
 	}
-	versions, v := map[string]int64{}, s.engine.Values
+	versions := map[string]int64{}
+	v := s.engine.Values
 	return versions, s.read(ctx, "read record versions", func(c *session) error {
 		clear(versions)
 		return c.each(ctx, qRecordVersions, args(arg("kind", v.Name(kind)), arg("since", v.Time(since))), func(row Row) error {

@@ -36,7 +36,9 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 			_, known := names[m.Ref.Position]
 			flow := storage.DecodeFlow(m.ties.flow.String)
 			cancelled := awaited.public(core.Key{QueueID: p.QueueID, Name: flow.AfterBatch}).Cancelled
-			return cancelled || flow.ReplacedBy != storage.Ref{} || (m.OrderingKey != "" && !known)
+			replaced := flow.ReplacedBy != storage.Ref{}
+			keyUnknown := m.OrderingKey != "" && !known
+			return cancelled || replaced || keyUnknown
 		})
 		if len(locked) == 0 {
 			return nil
@@ -46,8 +48,11 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	}
 	out, unpromoted, err := s.changeInBulk(ctx, b)
 	out.Ready = len(out.Changed) > 0
-	if err != nil || len(unpromoted) == 0 {
+	if err != nil {
 		return out, err
+	}
+	if len(unpromoted) == 0 {
+		return out, nil
 	}
 	core.RetryPromotion(ctx, s.log, func() (locked bool, err error) {
 		_, err = s.change(ctx, "redrive: promote", TxShort, func(c *session) (txAction, error) {

@@ -61,7 +61,8 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			if err := c.pipeline(ctx, execStep(renew, &part, c.list(renewals[:fit]))); err != nil {
 				return rollback, err
 			}
-			n, renewals = n+part, renewals[fit:]
+			n += part
+			renewals = renewals[fit:]
 		}
 		var last int64
 		err = c.pipeline(ctx, execStep(renew, &last, c.list(renewals)), queryStep(qRenewed, args(c.list(leases)), func(rows Row) error {
@@ -77,7 +78,9 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			now = now.UTC()
 			end = end.UTC()
 			results[k] = core.Renewed(&items[k], claimed.Time, end, cancelRequested)
-			if int(n+last) < len(locked) && end.Equal(before[k]) && !end.After(now) {
+			someNotRenewed := int(n+last) < len(locked)
+			expired := end.Equal(before[k]) && !end.After(now)
+			if someNotRenewed && expired {
 				// The lease has expired and this transaction has locked the row, so no concurrent
 				// renewal can extend it. The claim is lost.
 				results[k] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}

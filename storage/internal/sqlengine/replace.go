@@ -63,8 +63,12 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 	if err := b.replaceRefused(ctx, versions, last); err != nil {
 		return err
 	}
-	if found, err := b.session.supersede(ctx, versions, b.now); err != nil || !found {
+	found, err := b.session.supersede(ctx, versions, b.now)
+	if err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	var (
 		places [][]any
@@ -89,8 +93,11 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 	if err := b.session.pipeline(ctx, b.session.writeSteps(qReplaceSet, set)...); err != nil {
 		return err
 	}
-	if _, err := b.session.promote(ctx, lockedKeys{ids: keyIDs}); err != nil || len(places) == 0 {
+	if _, err := b.session.promote(ctx, lockedKeys{ids: keyIDs}); err != nil {
 		return err
+	}
+	if len(places) == 0 {
+		return nil
 	}
 	if _, err := b.session.exec(ctx, qReplacePlace, b.session.list(places)); err != nil {
 		return err
@@ -143,8 +150,11 @@ func (b *batch) replaceRefused(ctx context.Context, versions []*version, last ma
 			return err
 		})
 	}))
-	if err != nil || len(marked) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(marked) == 0 {
+		return nil
 	}
 	c.retriedIncoming = true
 	_, err = c.exec(ctx, qReplaceRefused, c.list(marked))
@@ -166,8 +176,11 @@ func (c *session) supersede(ctx context.Context, versions []*version, now time.T
 			queryStep(qReplaceFind, args(arg("key_id", v.keyID), id, limit), v.scanOlder(live)),
 			queryStep(qReplaceFindDead, args(arg("queue_id", v.ref.QueueID), name, id, limit), v.scanOlder(dead)))
 	}
-	if err := c.pipelineAll(ctx, steps); err != nil || len(live)+len(dead) == 0 {
+	if err := c.pipelineAll(ctx, steps); err != nil {
 		return false, err
+	}
+	if len(live)+len(dead) == 0 {
+		return false, nil
 	}
 	if err := c.supersedeLive(ctx, live, now); err != nil {
 		return false, err
@@ -226,7 +239,8 @@ func (c *session) supersedeLive(ctx context.Context, found map[int64]*version, n
 		v := found[id]
 		v.left--
 		m.Flow = storage.DecodeFlow(t.flow.String)
-		if visible != storage.StatePending && (!m.Flow.ReplacePending || visible == storage.StateCompleted) {
+		replaceable := visible == storage.StatePending || (m.Flow.ReplacePending && visible != storage.StateCompleted)
+		if !replaceable {
 			return nil
 		}
 		t.flow = sql.NullString{String: core.Superseded(m.Flow, v.ref).Encode(), Valid: true}

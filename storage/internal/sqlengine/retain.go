@@ -126,17 +126,27 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 	}
 	_, err = s.change(ctx, "retain", TxBulk, func(c *session) (txAction, error) {
 		out = core.DeletedBatch{}
-		if locked, err := c.queryIDs(ctx, qRetainLock); err != nil || len(locked) == 0 {
+		locked, err := c.queryIDs(ctx, qRetainLock)
+		if err != nil {
 			return rollback, err
+		}
+		if len(locked) == 0 {
+			return rollback, nil
 		}
 		q, now, err := c.readRetention(ctx, queueID)
 		period, forever := k.period(q)
-		if err != nil || forever {
+		if err != nil {
 			return rollback, err
 		}
+		if forever {
+			return rollback, nil
+		}
 		rows, err := c.lockExpired(ctx, queueID, k, from, now.Add(-period), limit)
-		if err != nil || len(rows) == 0 {
+		if err != nil {
 			return rollback, err
+		}
+		if len(rows) == 0 {
+			return rollback, nil
 		}
 		n := core.Fit(rows, limit, retainBytes, func(o *expiredRow) int64 { return o.bytes })
 		out.More = n == limit || n < len(rows)
@@ -151,8 +161,11 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 				c.batches.Forget(queueID, storage.DecodeFlow(o.flow.String))
 			}
 		}
-		if err != nil || len(rows) == 0 {
+		if err != nil {
 			return rollback, err
+		}
+		if len(rows) == 0 {
+			return rollback, nil
 		}
 		deleted, err := c.exec(ctx, k.remove, c.expiredList(rows))
 		out.Rows = int(deleted)
@@ -195,8 +208,11 @@ func (c *session) expiredList(rows []expiredRow) Arg {
 // has locked, leaving it for a later Retain call.
 func (c *session) freeKeys(ctx context.Context, k retentionRule, rows []expiredRow) ([]expiredRow, error) {
 	hasKey, err := c.queryIDSet(ctx, k.keys, c.expiredList(rows))
-	if err != nil || len(hasKey) == 0 {
+	if err != nil {
 		return rows, err
+	}
+	if len(hasKey) == 0 {
+		return rows, nil
 	}
 	ids := make([]int64, 0, len(hasKey))
 	for _, o := range rows {

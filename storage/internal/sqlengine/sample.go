@@ -34,8 +34,11 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 			},
 			Now: func() (time.Time, error) { return c.now(ctx) },
 		}.Sample(p)
-		if err != nil || p.Keys <= 0 {
+		if err != nil {
 			return err
+		}
+		if p.Keys <= 0 {
+			return nil
 		}
 		return c.sampleParked(ctx, p, &out)
 	})
@@ -66,8 +69,11 @@ func (c *session) sampleParked(ctx context.Context, p storage.SampleParams, out 
 			core.AddSampled(out, storage.SampledMessage{Ref: ref(m), State: storage.StatePending, Priority: m.Priority, ReadyTime: m.ReadyTime.UTC()})
 		}
 	}
-	if err != nil || len(out.Callbacks) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(out.Callbacks) == 0 {
+		return nil
 	}
 	records := batchRecords{}
 	err = c.pipeline(ctx, records.readStep(c, qBatchRead, core.AwaitedBatches(out.Callbacks)...))

@@ -53,7 +53,8 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 		}
 		out.Now = res.Now
 		out.Ready = core.Union(out.Ready, res.Ready...)
-		if pending = slices.DeleteFunc(pending, func(i int) bool { return out.Items[i].Status != storage.ItemLocked }); len(pending) > 0 {
+		pending = slices.DeleteFunc(pending, func(i int) bool { return out.Items[i].Status != storage.ItemLocked })
+		if len(pending) > 0 {
 			return errKeyLocked
 		}
 		return nil
@@ -61,7 +62,8 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 	// If an earlier transaction committed some items, do not return the error of a later retry that
 	// rolled back, because the caller would discard the committed results. The retried items keep
 	// the status ItemLocked.
-	if errors.Is(err, errKeyLocked) || (len(pending) < len(items) && !errors.Is(err, storage.ErrOutcomeUnknown)) {
+	someCommitted := len(pending) < len(items)
+	if errors.Is(err, errKeyLocked) || (someCommitted && !errors.Is(err, storage.ErrOutcomeUnknown)) {
 		err = nil
 	}
 	return out, err
@@ -93,8 +95,12 @@ func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, wait
 			out.Now, err = c.now(ctx)
 			return rollback, err
 		}
-		if action, err := c.settle(ctx, items, free, keys, &out); err != nil || action == rollback {
+		action, err := c.settle(ctx, items, free, keys, &out)
+		if err != nil {
 			return rollback, err
+		}
+		if action == rollback {
+			return rollback, nil
 		}
 		_, err = c.promote(ctx, keys)
 		return commit, err

@@ -50,8 +50,11 @@ func (c *session) settle(
 	ctx context.Context, items []storage.Settlement, indexes []int, keys lockedKeys, out *storage.SettleResult,
 ) (txAction, error) {
 	found, now, err := c.lockSettleRows(ctx, items, indexes)
-	if err != nil || len(found) == 0 {
+	if err != nil {
 		return rollback, err
+	}
+	if len(found) == 0 {
+		return rollback, nil
 	}
 	out.Now = now
 	var all []decision

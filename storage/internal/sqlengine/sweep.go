@@ -46,7 +46,8 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		found []sweepCandidate
 	)
 	err := s.read(ctx, "sweep", func(c *session) (err error) {
-		res, found = storage.SweepResult{}, nil
+		res = storage.SweepResult{}
+		found = nil
 		if res.Now, err = c.now(ctx); err != nil {
 			return err
 		}
@@ -92,8 +93,11 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 				return rollback, err
 			}
 		}
-		if ended, err = c.terminate(ctx, refs, false, keys); err != nil || len(ended) == 0 {
+		if ended, err = c.terminate(ctx, refs, false, keys); err != nil {
 			return rollback, err
+		}
+		if len(ended) == 0 {
+			return rollback, nil
 		}
 		_, err = c.promote(ctx, keys)
 		return commit, err

@@ -28,8 +28,11 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	driver := keyDriver{Store: s, pace: pace, firstBatchWake: new(time.Time)}
 	out, err := s.dueKeys.Sweep(ctx, driver, p)
 	err = errors.Join(err, driver.sweepBatches(ctx, *driver.firstBatchWake, max(p.Limit, 1), &out))
-	if err != nil || p.SkipScan {
+	if err != nil {
 		return out, err
+	}
+	if p.SkipScan {
+		return out, nil
 	}
 	var idle, outdated, miscounted []int64
 	limit := max(p.Limit, 1)

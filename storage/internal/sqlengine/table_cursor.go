@@ -95,7 +95,8 @@ func (b *tableCursor) due() (from int64, due bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	at := b.now()
-	if due = at.Sub(b.moved) >= cursorAdvanceInterval; due {
+	due = at.Sub(b.moved) >= cursorAdvanceInterval
+	if due {
 		b.moved = at
 	}
 	return b.from, due

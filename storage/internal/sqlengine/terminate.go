@@ -84,8 +84,11 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 			e             storage.SweptMessage
 		)
 		err := rows.Scan(t.after(&id, &e.Ref.QueueID, &after, &e.DeadReason, &at, &created, &before, &e.WorkerID)...)
-		if err != nil || !keys.has(t.key) {
+		if err != nil {
 			return err
+		}
+		if !keys.has(t.key) {
+			return nil
 		}
 		if at.After(now) {
 			now = at
@@ -109,8 +112,11 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 		}
 		return nil
 	})
-	if err != nil || len(ended) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(ended) == 0 {
+		return nil, nil
 	}
 	if err := c.pipeline(ctx, c.writeSteps(qSweepRequeue, members, arg("now", c.store.engine.Values.Time(now)))...); err != nil {
 		return nil, err

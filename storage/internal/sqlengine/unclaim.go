@@ -64,12 +64,18 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 				return err
 			}))
 		}
-		if err := c.pipeline(ctx, steps...); err != nil || call.replayed {
+		if err := c.pipeline(ctx, steps...); err != nil {
 			return rollback, err
 		}
+		if call.replayed {
+			return rollback, nil
+		}
 		if len(locked) < len(claims) {
-			if err := c.refund(ctx, p, refs); err != nil || len(locked) == 0 {
+			if err := c.refund(ctx, p, refs); err != nil {
 				return commit, err
+			}
+			if len(locked) == 0 {
+				return commit, nil
 			}
 		}
 		steps = []step{execStep(qUnclaim, &n, c.list(rows))}
@@ -118,7 +124,8 @@ func (c *session) afterUnclaim(ctx context.Context, unclaimed []requeued, keys l
 
 // refund takes back the attempts of the claims whose expiry is in their message's history.
 func (c *session) refund(ctx context.Context, p storage.UnclaimParams, refs []storage.Ref) error {
-	live, dead := map[int64][][]any{}, map[int64][][]any{} // the new histories, by message id
+	live := map[int64][][]any{} // the new histories, by message id
+	dead := map[int64][][]any{}
 	scan := func(into map[int64][][]any) func(Row) error {
 		return func(rows Row) error {
 			var i int
