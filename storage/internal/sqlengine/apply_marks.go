@@ -54,6 +54,7 @@ func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int,
 		s.advanceCursor(ctx, "finish", s.markedCursor, qMarkFirst)
 		from = s.markedCursor.start()
 	}
+
 	add := func(r Row) error {
 		var m mark
 		err := r.Scan(&m.seq, &m.queueID, &m.id, &m.key)
@@ -72,9 +73,11 @@ func (s *Store) scanMarks(ctx context.Context, turn core.Turn[int64], limit int,
 		}
 		return err
 	})
+
 	if turn.ByQueue {
 		return marks, err
 	}
+
 	s.markedCursor.finish(from, err)
 	if err == nil && len(marks) > 0 {
 		s.markedCursor.observe(marks[0].seq, marks[len(marks)-1].seq)
@@ -137,6 +140,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Apply
 		res = storage.ApplyMarksResult{}
 		done = 0
 		busy = nil
+
 		locked, err := c.lockMarks(ctx, marks)
 		if err != nil {
 			return rollback, err
@@ -144,6 +148,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Apply
 		if len(locked) == 0 {
 			return rollback, nil
 		}
+
 		var ids []int64
 		for _, m := range locked {
 			if m.key.Valid && !slices.Contains(ids, m.key.Int64) {
@@ -154,6 +159,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Apply
 		if err != nil {
 			return rollback, err
 		}
+
 		var cleared []int64
 		if cleared, busy, err = c.finish(ctx, locked, keys, &res); err != nil {
 			return rollback, err
@@ -161,16 +167,19 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Apply
 		if len(cleared) == 0 {
 			return rollback, nil
 		}
+
 		done = len(cleared)
 		if err := c.execExpect(ctx, qMarkDelete, len(cleared), c.ids(cleared)); err != nil {
 			return rollback, err
 		}
+
 		_, err = c.promote(ctx, keys)
 		return commit, err
 	})
 	if err != nil {
 		return 0, nil, err
 	}
+
 	out.Finished = append(out.Finished, res.Finished...)
 	out.Ready = core.MergeReady(out.Ready, core.AddReady(res.Ready, res.Now, ready...))
 	out.Now = core.Later(out.Now, res.Now)
@@ -197,13 +206,16 @@ func (c *session) finish(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	live, err := c.liveMessages(ctx, marks)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if res.Now, err = c.now(ctx); err != nil {
 		return nil, nil, err
 	}
+
 	var (
 		completed, dead, retried, history, finished [][]any
 		pending                                     []requeued
@@ -219,15 +231,18 @@ func (c *session) finish(
 		case !ok && live[k.id]:
 			continue
 		}
+
 		cleared = append(cleared, k.seq)
 		if !ok || seen[k.id] || m.state != storage.StateSettling {
 			continue
 		}
 		seen[k.id] = true
+
 		// A newer version may have arrived after the mark. A retry and a dead letter then end alike.
 		if m.replaced && m.outcome != storage.OutcomeCompleted {
 			m.outcome, m.reason = core.Decide(storage.ActionRetry, core.Attempt{Replaced: true})
 		}
+
 		id := []any{m.id}
 		state := core.StateAfter(m.outcome)
 		switch m.outcome {
@@ -249,12 +264,14 @@ func (c *session) finish(
 				heads = append(heads, deadHead{keyID: m.key.Int64, ref: m.ref()})
 			}
 		}
+
 		if state != storage.StatePending {
 			c.noteEnd(m.queueID, m.ties, state)
 			finished = append(finished, id)
 		}
 		res.Finished = append(res.Finished, storage.AppliedMark{Ref: m.ref(), Outcome: m.outcome, DeadReason: m.reason})
 	}
+
 	err = c.pipeline(ctx, slices.Concat(
 		c.writeSteps(qFinishHistory, history), c.writeSteps(qFinishComplete, completed), c.writeSteps(qFinishDead, dead),
 		c.writeSteps(qMessageDelete, finished), c.writeSteps(qFinishRetry, retried, arg("now", c.store.engine.Values.Time(res.Now))),
@@ -275,6 +292,7 @@ func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int
 	for i, m := range marks {
 		rows[i] = []any{m.id, m.queueID}
 	}
+
 	locked := make(map[int64]markedMessage, len(marks))
 	err := c.each(ctx, qFinishLock, args(c.list(rows)), func(rows Row) error {
 		var (
@@ -290,6 +308,7 @@ func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int
 		locked[m.id] = m
 		return err
 	})
+
 	for _, k := range marks {
 		if m, ok := locked[k.id]; ok {
 			m.queueID = k.queueID

@@ -46,6 +46,7 @@ func (s *Store) examineBatch(ctx context.Context, key core.Key) (out examinedBat
 		if err != nil {
 			return rollback, err
 		}
+
 		if _, err := c.lockGroups(ctx, nil); err != nil {
 			return rollback, err
 		}
@@ -56,22 +57,26 @@ func (s *Store) examineBatch(ctx context.Context, key core.Key) (out examinedBat
 		if records[key] == nil {
 			return rollback, nil
 		}
+
 		incoming, err := c.incomingMembers(ctx, key, records[key], 1)
 		if err != nil {
 			return rollback, err
 		}
+
 		b := records[key]
 		waiting := b.Callbacks
 		if b.Examine(core.Map(callbacks, func(m *callback) *storage.Flow { return &m.decoded }), incoming > 0, now) {
 			out.progress = true
 			return commit, c.execExpect(ctx, qBatchDelete, 1, arg("queue_id", key.QueueID), arg("name", s.engine.Values.Name(key.Name)))
 		}
+
 		if err := c.saveBatches(ctx, records); err != nil {
 			return rollback, err
 		}
 		if err := c.releaseCallbacks(ctx, callbacks, now); err != nil {
 			return rollback, err
 		}
+
 		_, err = c.advanceGroups(ctx, nil)
 		out.ready = c.ready
 		out.progress = b.Callbacks < waiting || !b.WakeTime.Equal(now)
@@ -88,10 +93,12 @@ func (c *session) lockCallbacks(ctx context.Context, key core.Key) (callbacks []
 	if err := c.pipeline(ctx, records.readStep(c, qBatchRead, key)); err != nil {
 		return nil, err
 	}
+
 	b := records[key]
 	if b == nil || !b.Due() {
 		return nil, nil
 	}
+
 	ids, err := c.queryIDs(ctx, qCallbackFind, arg("queue_id", key.QueueID), arg("name", c.store.engine.Values.Name(key.Name)),
 		arg("strict", !b.HoldsStrict()), arg("limit", maxReleased))
 	if err != nil {
@@ -100,6 +107,7 @@ func (c *session) lockCallbacks(ctx context.Context, key core.Key) (callbacks []
 	if len(ids) == 0 {
 		return nil, nil
 	}
+
 	err = c.each(ctx, qCallbackLock, args(c.ids(ids)), func(rows Row) error {
 		m := &callback{requeued: requeued{queueID: key.QueueID}}
 		err := rows.Scan(m.after(&m.id)...)
@@ -123,6 +131,7 @@ func (c *session) releaseCallbacks(ctx context.Context, callbacks []*callback, n
 			released = append(released, m.requeued)
 		}
 	}
+
 	if err := c.pipeline(ctx, c.writeSteps(qCallbackRelease, flows)...); err != nil {
 		return err
 	}
@@ -136,6 +145,7 @@ func (s keyDriver) sweepBatches(ctx context.Context, first time.Time, limit int,
 		out.NextWake = core.Earlier(out.NextWake, first)
 		return nil
 	}
+
 	var keys []core.Key
 	err := s.read(ctx, "sweep batches", func(c *session) error {
 		keys = nil
@@ -149,6 +159,7 @@ func (s keyDriver) sweepBatches(ctx context.Context, first time.Time, limit int,
 	if err != nil {
 		return &storage.StepError{Step: "batches", Err: err}
 	}
+
 	var errs []error
 	for _, key := range keys {
 		s.pace()
@@ -160,9 +171,11 @@ func (s keyDriver) sweepBatches(ctx context.Context, first time.Time, limit int,
 			}
 			continue
 		}
+
 		out.Ready = core.Union(out.Ready, examined.ready...)
 		out.More = out.More || examined.more || (examined.progress && len(keys) == limit)
 	}
+
 	var next sql.NullTime
 	err = s.read(ctx, "sweep batches", func(c *session) error {
 		return c.each(ctx, qBatchesNextWake, nil, func(rows Row) error { return rows.Scan(&next) })

@@ -42,9 +42,11 @@ func (r batchRecords) readStep(c *session, q statement, keys ...core.Key) step {
 		if err != nil {
 			return err
 		}
+
 		b.CreateTime = b.CreateTime.UTC()
 		b.WakeTime = utc(wake)
 		r[key] = b
+
 		if !queues.Valid {
 			return nil
 		}
@@ -69,6 +71,7 @@ func (c *session) createBatches(ctx context.Context, records batchRecords, keys 
 	if len(keys) == 0 {
 		return nil
 	}
+
 	var (
 		homes []int64
 		found queueDefaults
@@ -79,10 +82,12 @@ func (c *session) createBatches(ctx context.Context, records batchRecords, keys 
 	if err := c.pipeline(ctx, found.readStep(c, homes)); err != nil {
 		return err
 	}
+
 	keys = slices.DeleteFunc(keys, func(key core.Key) bool { return !found.has(key.QueueID) })
 	if len(keys) == 0 {
 		return nil
 	}
+
 	err := c.pipeline(ctx, expectStep(qBatchAdd, len(keys), c.names(keys)), records.readStep(c, qBatchLock, keys...))
 	if err != nil && c.store.runner.Duplicate(err) {
 		return ErrConflict
@@ -104,6 +109,7 @@ func (c *session) saveBatches(ctx context.Context, records batchRecords) error {
 			b.Callbacks, b.Strict, b.Holds, flag(b.Released), flag(b.Cancelled), flag(b.Accepted), optionalTime(b.WakeTime), string(queues),
 		})
 	}
+
 	return c.pipeline(ctx, c.writeSteps(qBatchSave, rows)...)
 }
 
@@ -132,15 +138,18 @@ func (c *session) updateBatches(ctx context.Context) (txAction, error) {
 	if len(c.batches) == 0 {
 		return commit, c.pipeline(ctx, c.removals...)
 	}
+
 	keys := c.batches.Keys()
 	records, now, err := c.lockBatches(ctx, keys...)
 	if err != nil {
 		return rollback, err
 	}
+
 	created := slices.DeleteFunc(keys, func(key core.Key) bool { return records[key] != nil || !c.batches[key].Creates() })
 	if err := c.createBatches(ctx, records, slices.Clone(created)...); err != nil {
 		return rollback, err
 	}
+
 	for key, b := range records {
 		if b.Strands(c.batches[key]) {
 			return rollback, ErrConflict
@@ -150,14 +159,19 @@ func (c *session) updateBatches(ctx context.Context) (txAction, error) {
 			c.due = append(c.due, key)
 		}
 	}
+
 	if err := c.saveBatches(ctx, records); err != nil {
 		return rollback, err
 	}
-	// The rows go last. On SQL Server, a read that skips them then waits for the written records.
+
+	// Delete the incoming rows last. On SQL Server, a read that skips those rows then waits for the
+	// batch records that were just written.
 	if err := c.pipeline(ctx, c.removals...); err != nil {
 		return rollback, err
 	}
-	// Apply neither closes nor cancels a batch, so it has not changed the refusals.
+
+	// core.Batch.Apply neither closes nor cancels a batch, so the updated records refuse the same
+	// messages as they did before.
 	if c.arrivals != nil {
 		if err := c.arrivals.checkBatches(ctx, records, created); err != nil {
 			return rollback, err
@@ -182,6 +196,7 @@ func (b *batch) checkBatches(ctx context.Context, records batchRecords, created 
 			unknown[key] = n == 0
 		}
 	}
+
 	refused := map[int]storage.EnqueueStatus{}
 	for _, i := range b.New {
 		m := &b.messages[i]
@@ -191,14 +206,17 @@ func (b *batch) checkBatches(ctx context.Context, records batchRecords, created 
 			}
 			refused[i] = joined.Refusal(m, false, true)
 		}
+
 		key := core.Key{QueueID: m.QueueID, Name: m.AfterBatch}
 		if awaited := records[key]; awaited != nil && refused[i] == 0 {
 			refused[i] = awaited.Refusal(m, true, !unknown[key])
 		}
+
 		if b.refusal == 0 {
 			b.refusal = refused[i]
 		}
 	}
+
 	if b.refusal != 0 {
 		for _, i := range b.New {
 			b.Inserted(i, storage.Ref{}, time.Time{}) // also forgets the refs of its duplicates
@@ -219,10 +237,12 @@ func (b *batch) cancelInherited(ctx context.Context) error {
 	if len(keys) == 0 {
 		return nil
 	}
+
 	records := batchRecords{}
 	if err := b.session.pipeline(ctx, records.readStep(b.session, qBatchRead, core.SortKeys(keys)...)); err != nil {
 		return err
 	}
+
 	var moves []deadMove
 	for _, i := range b.New {
 		m := &b.messages[i]
@@ -250,6 +270,7 @@ func (s *Store) GetBatch(ctx context.Context, ref storage.BatchRef) (out storage
 	if exact {
 		return out, nil
 	}
+
 	err = s.write(ctx, "get batch", func(c *session) (txAction, error) {
 		b, incoming, _, err := c.lockKnownBatch(ctx, batchKey(ref))
 		if err == nil {
@@ -269,6 +290,7 @@ func (c *session) readBatch(ctx context.Context, ref storage.BatchRef) (out stor
 	if err := c.pipeline(ctx, before.readStep(c, qBatchRead, key), home.readStep(c, []int64{key.QueueID})); err != nil {
 		return out, false, err
 	}
+
 	var incoming int64
 	if !home.has(key.QueueID) {
 		v := c.store.engine.Values
@@ -279,9 +301,11 @@ func (c *session) readBatch(ctx context.Context, ref storage.BatchRef) (out stor
 		}
 		return storage.Batch{Unfinished: incoming}, true, err
 	}
+
 	if incoming, err = c.incomingMembers(ctx, key, before[key], storage.DefaultCountLimit); err != nil {
 		return out, false, err
 	}
+
 	after := batchRecords{}
 	if err := c.pipeline(ctx, after.readStep(c, qBatchRead, key)); err != nil {
 		return out, false, err
@@ -289,6 +313,7 @@ func (c *session) readBatch(ctx context.Context, ref storage.BatchRef) (out stor
 	if after[key] == nil && incoming == 0 {
 		return out, false, storage.ErrBatchNotFound
 	}
+
 	first := before.public(key)
 	out = after.public(key)
 	unchanged := first.Unfinished == out.Unfinished && first.Outcome == out.Outcome && first.Released == out.Released
@@ -313,10 +338,12 @@ func (s *Store) DecideBatch(ctx context.Context, ref storage.BatchRef, decision 
 		if err != nil {
 			return rollback, err
 		}
+
 		b.Decide(decision, now)
 		if b.Due() {
 			c.due = append(c.due, key)
 		}
+
 		out = storage.DecideBatchResult{Batch: b.Batch, Now: now}
 		out.Batch.Unfinished += incoming
 		return commit, c.saveBatches(ctx, batchRecords{key: b})
@@ -324,9 +351,11 @@ func (s *Store) DecideBatch(ctx context.Context, ref storage.BatchRef, decision 
 	if err != nil {
 		return storage.DecideBatchResult{}, err
 	}
+
 	out.Ready = len(ready) > 0
 	if out.Batch.Callbacks > 0 && decision == storage.BatchAccepted {
-		// The decision has committed, so a failure to read the released callbacks' record is no error.
+		// Read the batch again, because callbacks may have been released since the commit. The
+		// decision has committed, so a failure of this read is not an error.
 		if current, err := s.GetBatch(ctx, ref); err == nil {
 			out.Batch = current
 		}
@@ -341,15 +370,18 @@ func (c *session) lockKnownBatch(ctx context.Context, key core.Key) (b *core.Bat
 	if err != nil {
 		return nil, 0, now, err
 	}
+
 	existed := records[key] != nil
 	if !existed {
 		if err := c.createBatches(ctx, records, key); err != nil {
 			return nil, 0, now, err
 		}
 	}
+
 	if incoming, err = c.incomingMembers(ctx, key, records[key], storage.DefaultCountLimit); err != nil {
 		return nil, 0, now, err
 	}
+
 	var home queueDefaults
 	if err := c.pipeline(ctx, home.readStep(c, []int64{key.QueueID})); err != nil {
 		return nil, 0, now, err

@@ -62,6 +62,7 @@ func (s *Store) deadKeys(
 	if len(keyed) == 0 {
 		return keys, nil
 	}
+
 	err := s.read(ctx, "read keys of dead messages", func(c *session) error {
 		return c.each(ctx, qDeadKeys, args(arg("queue_id", queueID), c.ids(messageIDs(keyed))), func(rows Row) error {
 			var (
@@ -100,14 +101,17 @@ func (s *Store) changeInBulk(ctx context.Context, b *bulk) (out storage.BulkResu
 			if err != nil {
 				return rollback, err
 			}
+
 			keyLocked := len(keys.skipped) > 0 || (b.lockRows != qBulkLockLive && len(free) < len(b.seen))
 			if keyLocked && n < keyRetry().MaxRetries {
 				return rollback, errKeyLocked
 			}
+
 			locked, err := c.lockUnchanged(ctx, b, free, keys)
 			if err != nil {
 				return rollback, err
 			}
+
 			out.Now, err = c.now(ctx)
 			if err != nil {
 				return rollback, err
@@ -115,9 +119,11 @@ func (s *Store) changeInBulk(ctx context.Context, b *bulk) (out storage.BulkResu
 			if len(locked) == 0 {
 				return rollback, nil
 			}
+
 			if err := b.change(c, locked, keys, &out); err != nil {
 				return rollback, err
 			}
+
 			headLocked, err := c.promote(ctx, keys)
 			if headLocked {
 				unpromoted = keys.ids
@@ -144,6 +150,7 @@ func (c *session) lockBatchKeys(ctx context.Context, b *bulk) (lockedKeys, []sto
 			return keys.skipped[core.IDOf(m.Ref.Position)]
 		}), err
 	}
+
 	keys, err := c.lockNames(ctx, slices.Collect(maps.Values(b.deadKeys)), skipLocked)
 	return keys, slices.DeleteFunc(slices.Clone(b.seen), func(m storage.Message) bool {
 		key, needed := b.deadKeys[m.Ref.Position]
@@ -158,10 +165,12 @@ func (c *session) lockUnchanged(ctx context.Context, b *bulk, seen []storage.Mes
 	if len(seen) == 0 {
 		return nil, nil
 	}
+
 	scan := scanLockedFinished
 	if b.lockRows == qBulkLockLive {
 		scan = scanLockedLive
 	}
+
 	stored := make(map[storage.Ref]*lockedMessage, len(seen))
 	err := c.each(ctx, b.lockRows, args(arg("queue_id", b.queueID), c.ids(messageIDs(seen))), func(rows Row) error {
 		m, err := scan(rows)
@@ -170,6 +179,7 @@ func (c *session) lockUnchanged(ctx context.Context, b *bulk, seen []storage.Mes
 		stored[m.Ref] = &m
 		return err
 	})
+
 	var unchanged []lockedMessage
 	for i := range seen {
 		m := stored[seen[i].Ref]
@@ -179,6 +189,7 @@ func (c *session) lockUnchanged(ctx context.Context, b *bulk, seen []storage.Mes
 			unchanged = append(unchanged, seenAgain)
 		}
 	}
+
 	n := core.Fit(unchanged, storage.MaxChange, core.TxBytes, func(m *lockedMessage) int64 { return m.PayloadBytes })
 	return unchanged[:n], err
 }

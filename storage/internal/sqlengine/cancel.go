@@ -23,6 +23,7 @@ func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResu
 		if out.Now, err = c.now(ctx); err != nil {
 			return rollback, err
 		}
+
 		// A restore or failover can give another message the same position (I4). This read fails if
 		// the locked row belongs to such a message.
 		m, err := c.message(ctx, ref, false)
@@ -33,11 +34,13 @@ func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResu
 		if !locked {
 			return rollback, nil
 		}
+
 		return c.cancel(ctx, &out, keys)
 	})
 	if err != nil {
 		return storage.CancelResult{}, err
 	}
+
 	out.Ready = len(ready) > 0
 	return out, nil
 }
@@ -50,11 +53,13 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 	if err != nil {
 		return rollback, err
 	}
+
 	if len(ended) > 0 {
 		_, err := c.promote(ctx, keys)
 		out.State = storage.StateCancelled
 		return commit, err
 	}
+
 	// Store the cancellation request in the row, where the worker will see it. If the lease has
 	// expired since the terminate call above, Store.Sweep will cancel the message.
 	n, err := c.exec(ctx, qCancelRequest, arg("queue_id", out.Ref.QueueID), arg("id", core.IDOf(out.Ref.Position)))
@@ -74,6 +79,7 @@ func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (sto
 		if err != nil {
 			return err
 		}
+
 		for _, ref := range refs {
 			if slices.ContainsFunc(ended, func(m storage.SweptMessage) bool { return m.Ref == ref }) {
 				out.Changed = append(out.Changed, ref)
@@ -81,12 +87,14 @@ func (s *Store) CancelMessages(ctx context.Context, p storage.CancelParams) (sto
 				out.StopRequested = append(out.StopRequested, ref)
 			}
 		}
+
 		if len(out.StopRequested) == 0 {
 			return nil
 		}
 		_, err = c.exec(ctx, qCancelRequests, c.ids(core.Map(core.Positions(out.StopRequested), core.IDOf)))
 		return err
 	}
+
 	out, _, err := s.changeInBulk(ctx, b)
 	return out, err
 }
@@ -107,8 +115,10 @@ func (s *Store) withMessageLock(
 			return fn(c, lockedKeys{}, locked)
 		})
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, s.limits.MessageWait)
 	defer cancel()
+
 	done := false
 	err = s.claimWriter.WhenUnlocked(ctx, ref, func() (_ bool, err error) {
 		ready, err = s.change(ctx, op, TxShort, func(c *session) (txAction, error) {
@@ -116,6 +126,7 @@ func (s *Store) withMessageLock(
 			if err != nil {
 				return rollback, err
 			}
+
 			var live, locked bool
 			if live, locked, err = c.tryRow(ctx, ref); err != nil {
 				return rollback, err
@@ -124,6 +135,7 @@ func (s *Store) withMessageLock(
 			if !done {
 				return rollback, nil
 			}
+
 			return fn(c, keys, locked)
 		})
 		return done, err

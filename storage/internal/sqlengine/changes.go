@@ -93,6 +93,7 @@ func (c *session) awaitSlots(ctx context.Context, messages ...requeued) error {
 			ids = append(ids, m.id)
 		}
 	}
+
 	if len(ids) == 0 {
 		return nil
 	}
@@ -119,6 +120,7 @@ func (s *Store) change(ctx context.Context, op string, kind TxKind, fn func(c *s
 		if err == nil && action == commit {
 			action, err = c.conclude(ctx)
 		}
+
 		if action == commit {
 			done = c.changes
 		}
@@ -127,9 +129,11 @@ func (s *Store) change(ctx context.Context, op string, kind TxKind, fn func(c *s
 	if err != nil {
 		return nil, err
 	}
+
 	if done.retriedIncoming {
 		s.incomingCursor.rescan()
 	}
+
 	for _, key := range done.due {
 		examined, err := s.examineBatch(ctx, key)
 		if err != nil {

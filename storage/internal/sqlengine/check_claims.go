@@ -26,6 +26,7 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 			items[i].Status = storage.ItemApplied
 			list[i] = append([]any{i}, c.claimRow(h)...)
 		}
+
 		steps := []step{clockStep(&now)}
 		if len(claims) > 0 {
 			steps = append(steps, queryStep(qCheckClaims, args(c.list(list)), func(rows Row) error {
@@ -44,5 +45,6 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 	if err != nil {
 		return storage.RenewResult{}, err
 	}
+
 	return s.claimWriter.ExplainLost(ctx, claims, lost, storage.RenewResult{Items: items, Now: now})
 }

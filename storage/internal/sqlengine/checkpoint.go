@@ -11,6 +11,7 @@ func withCheckpoint(v Values, row []any, c storage.Checkpoint) []any {
 	if !c.HasData && !c.HasProgress {
 		return row
 	}
+
 	var progress any
 	if c.HasProgress {
 		progress = core.SanitizeText(c.Progress)

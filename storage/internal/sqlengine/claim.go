@@ -42,6 +42,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	if s.db == nil {
 		p.Gate = nil // concurrent claims share the transaction of a single writer
 	}
+
 	k := &claimer{params: p}
 	err := s.joinShared(ctx, k)
 	for n := 0; err == nil && !k.served && n < maxClaimAttempts; n++ {
@@ -50,6 +51,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	if err == nil && !k.served {
 		err = fmt.Errorf("%s: claim: %w: every attempt conflicted with a concurrent call using the same claim id", s.engine.Name, storage.ErrLostRace)
 	}
+
 	s.chooseSharing(k)
 	if err != nil {
 		return core.FailedClaim(k.res, err)
@@ -62,12 +64,14 @@ func (s *Store) claimOnce(ctx context.Context, k *claimer) error {
 	if err := s.read(ctx, "claim", func(c *session) error { return k.probe(ctx, c) }); err != nil {
 		return err
 	}
+
 	hasWork := !k.paused && (k.due || k.from != nil)
 	if !k.hasReplay && !hasWork {
 		k.res.End = !k.paused
 		k.served = true
 		return nil
 	}
+
 	probed := *k
 	err := s.write(ctx, "claim", func(c *session) (txAction, error) {
 		*k = probed
@@ -135,6 +139,7 @@ func segments(cursors []storage.ScanCursor) []segment {
 	slices.SortFunc(sorted, func(a, b storage.ScanCursor) int {
 		return cmp.Or(cmp.Compare(b.Priority, a.Priority), a.ReadyTime.Compare(b.ReadyTime))
 	})
+
 	all := []segment{{negPriority: math.MinInt32 - 1, ready: earliest, last: math.MaxInt32 + 1}}
 	for _, h := range sorted {
 		negPriority := -int64(h.Priority)
@@ -159,6 +164,7 @@ func (c *claimer) probe(ctx context.Context, sess *session) error {
 	v := sess.store.engine.Values
 	ids := sess.namedList("claim_ids", c.claimIDs(nil))
 	parts := segments(p.ScanFrom)
+
 	// Check parts[0] and parts[1] together, so that a queue with one priority needs only one
 	// statement. parts[1] starts at the first scan cursor, and parts[0] covers all higher priorities.
 	for n := min(1, len(parts)-1); n < len(parts); n++ {
@@ -167,6 +173,7 @@ func (c *claimer) probe(ctx context.Context, sess *session) error {
 		if n == 1 {
 			first = parts[0].negPriority
 		}
+
 		var (
 			next, ready sql.NullTime
 			negPriority sql.NullInt64
@@ -188,10 +195,12 @@ func (c *claimer) probe(ctx context.Context, sess *session) error {
 		if err != nil {
 			return err
 		}
+
 		c.res.Now = c.res.Now.UTC()
 		c.noteDelayed(next)
 		c.hasReplay = known > 0
 		c.limited = inFlight > 0 || perSecond > 0
+
 		if negPriority.Valid {
 			if negPriority.Int64 < part.negPriority {
 				n = 0
@@ -214,14 +223,18 @@ func (c *claimer) run(ctx context.Context) (txAction, error) {
 	if err := c.serialize(ctx, hasWork); err != nil {
 		return rollback, err
 	}
+
 	wrote, err := c.replay(ctx)
 	if err != nil {
 		return rollback, err
 	}
+
 	want := core.Wanted(c.params.Calls, c.res.Calls)
 	if !hasWork || want == 0 {
 		return txAction(wrote), nil
 	}
+
+	// The queue's in-flight and rate limits may allow fewer messages than the requests want.
 	allowed := want
 	var l *allowance
 	if c.limited {
@@ -234,6 +247,7 @@ func (c *claimer) run(ctx context.Context) (txAction, error) {
 			return txAction(wrote), nil
 		}
 	}
+
 	if allowed > 0 {
 		c.reserveClaimIDs()
 	}
@@ -244,11 +258,13 @@ func (c *claimer) run(ctx context.Context) (txAction, error) {
 	if c.idConflict {
 		return rollback, nil
 	}
+
 	claimed := c.assign(selected)
 	var steps []step
 	if c.due && len(selected) < want {
 		steps = append(steps, c.nextReadyStep())
 	}
+
 	// A claim_call row was inserted in advance for each new claim id. Before committing, fill in
 	// those rows, or delete them for requests that received no messages.
 	wrote = wrote || c.moved || len(selected) > 0
@@ -258,6 +274,7 @@ func (c *claimer) run(ctx context.Context) (txAction, error) {
 	if err := c.session.lease(ctx, []*claimer{c}, steps); err != nil {
 		return rollback, err
 	}
+
 	if l != nil {
 		if err := l.spend(ctx, claimed, &c.res); err != nil {
 			return rollback, err
@@ -326,6 +343,7 @@ func (c *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 	if limit == 0 {
 		return nil, nil
 	}
+
 	candidates, moreDue, err := c.lockDue(ctx, max(limit, dueBatch))
 	if err != nil {
 		return nil, err
@@ -333,6 +351,7 @@ func (c *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 	if c.idConflict {
 		return nil, nil
 	}
+
 	ready, err := c.lockReady(ctx, limit)
 	if err != nil {
 		return nil, err
@@ -342,6 +361,7 @@ func (c *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 	}
 	candidates = append(candidates, ready...)
 	slices.SortFunc(candidates, compareCandidates)
+
 	var selected, unselected []candidate
 	truncated := false
 	for _, m := range candidates {
@@ -355,6 +375,7 @@ func (c *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 			unselected = append(unselected, m)
 		}
 	}
+
 	c.res.DueEnd = !moreDue
 	c.res.More = len(ready) >= limit || moreDue || truncated
 	c.res.End = !c.res.More && len(unselected) == 0
@@ -381,6 +402,7 @@ func (c *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, 
 		if c.idConflict {
 			return nil, nil
 		}
+
 		if core.MayRequeue(rounds, c.res.Requeued) && slices.ContainsFunc(found, func(m candidate) bool { return !m.claimable }) {
 			if err := c.requeue(ctx, part); err != nil {
 				return nil, err
@@ -388,6 +410,7 @@ func (c *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, 
 			rounds++
 			continue
 		}
+
 		for i := range found {
 			found[i].claimable = true
 		}
@@ -421,6 +444,7 @@ func (c *claimer) requeue(ctx context.Context, part segment) error {
 	if err != nil {
 		return err
 	}
+
 	locked, now, err := c.session.tryLockMessages(ctx, ids)
 	var list [][]any
 	for _, id := range ids {
@@ -435,6 +459,7 @@ func (c *claimer) requeue(ctx context.Context, part segment) error {
 	if len(list) == 0 {
 		return nil
 	}
+
 	c.moved = true
 	return c.session.execExpect(ctx, qClaimMove, len(list), c.session.list(list))
 }
@@ -468,6 +493,7 @@ func (c *claimer) assign(selected []candidate) []storage.Claimed {
 		claimed[i].PreviousWorkerID = m.previousWorker.String
 		_, _ = rand.Read(claimed[i].Token[:]) // never fails
 	}
+
 	rest := claimed
 	for i, call := range c.params.Calls {
 		if n := min(call.Max, len(rest)); n > 0 && c.res.Calls[i].Status == storage.ClaimServed {
@@ -505,6 +531,7 @@ func (c *session) lease(ctx context.Context, claimers []*claimer, extra []step) 
 			}
 		}
 	}
+
 	if len(ids) > 0 {
 		live := newLiveScanner(v)
 		steps = append(steps, expectStep(qClaimLease, len(ids), c.list(leases)), queryStep(qClaimRead, args(c.ids(ids)), func(rows Row) error {
@@ -516,6 +543,7 @@ func (c *session) lease(ctx context.Context, claimers []*claimer, extra []step) 
 			return err
 		}))
 	}
+
 	err := c.pipeline(ctx, append(steps, extra...)...)
 	if err == nil && len(unread) > 0 {
 		err = fmt.Errorf("cannot read back %d of %d leased messages", len(unread), len(ids))
@@ -532,6 +560,7 @@ func (c *claimer) moveSelected(selected []candidate) []step {
 			list = append(list, []any{m.id, jsonTime(m.ready)})
 		}
 	}
+
 	if len(list) == 0 {
 		return nil
 	}
@@ -547,6 +576,7 @@ func (c *claimer) recordExpired(selected []candidate) []step {
 			ids = append(ids, m.id)
 		}
 	}
+
 	if len(ids) == 0 {
 		return nil
 	}

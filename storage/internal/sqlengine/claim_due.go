@@ -45,6 +45,7 @@ func (c *claimer) lockDue(ctx context.Context, limit int) (due []candidate, more
 	if !c.due {
 		return nil, false, nil
 	}
+
 	now := arg("now", c.session.store.engine.Values.Time(c.res.Now))
 	err = c.lock(ctx, qClaimDue, &due, args(arg("queue_id", c.params.QueueID), now, arg("limit", int64(limit))))
 	if err != nil {
@@ -53,6 +54,7 @@ func (c *claimer) lockDue(ctx context.Context, limit int) (due []candidate, more
 	if c.idConflict {
 		return nil, false, nil
 	}
+
 	more = len(due) == limit
 	if more {
 		// The others became due later, so only a higher priority can put one ahead of these.
@@ -65,6 +67,7 @@ func (c *claimer) lockDue(ctx context.Context, limit int) (due []candidate, more
 		slices.SortFunc(due, compareCandidates)
 		due = slices.CompactFunc(due, func(a, b candidate) bool { return a.id == b.id })
 	}
+
 	for i := range due {
 		due[i].delayed = true
 	}
@@ -94,8 +97,10 @@ func (c *claimer) lockDueByPriority(ctx context.Context, last int64, limit int) 
 		if len(due) == limit {
 			return due, nil
 		}
+
 		first++
 	}
+
 	err = c.lock(ctx, qClaimDueRange, &due, args(
 		arg("queue_id", c.params.QueueID), now, arg("neg_priority", first), arg("last_neg_priority", last),
 		arg("limit", int64(limit-len(due))),
@@ -108,10 +113,12 @@ func (c *claimer) moveDue(ctx context.Context, due []candidate) error {
 	if len(due) == 0 {
 		return nil
 	}
+
 	list := make([][]any, len(due))
 	for i, m := range due {
 		list[i] = []any{m.id, jsonTime(m.ready)}
 	}
+
 	c.moved = true
 	return c.session.execExpect(ctx, qClaimMove, len(due), c.session.list(list))
 }

@@ -48,6 +48,7 @@ func (c *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	if !c.hasReplay {
 		return false, nil
 	}
+
 	calls := make(map[storage.ClaimID]storedCall)
 	err = c.session.each(ctx, qClaimCallLock, args(arg("queue_id", c.params.QueueID), c.session.list(c.claimIDs(nil))), func(rows Row) error {
 		var id storage.ClaimID
@@ -59,6 +60,7 @@ func (c *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	var list [][]any
 	for i, call := range c.params.Calls {
 		stored, ok := calls[call.ClaimID]
@@ -73,6 +75,7 @@ func (c *claimer) replay(ctx context.Context) (wrote bool, err error) {
 			}
 		}
 	}
+
 	found := make(map[storage.Token]storage.Claimed, len(list))
 	if len(list) > 0 {
 		live := newLiveScanner(c.session.store.engine.Values)
@@ -87,6 +90,7 @@ func (c *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	for i, call := range c.params.Calls {
 		if c.res.Calls[i].Status != storage.ClaimReplayed {
 			continue
@@ -97,6 +101,7 @@ func (c *claimer) replay(ctx context.Context) (wrote bool, err error) {
 			}
 		}
 	}
+
 	// A replay that returns nothing must not keep Store.Unclaim from refunding expired claims.
 	received := c.claimIDs(func(i int) bool {
 		return len(c.res.Calls[i].Messages) > 0 && !calls[c.params.Calls[i].ClaimID].replayed
@@ -120,6 +125,7 @@ func (c *claimer) reserveClaimIDs() {
 	if len(list) == 0 {
 		return
 	}
+
 	// Sort to avoid a deadlock between batches that share several ids.
 	slices.SortFunc(list, func(x, y []any) int { return cmp.Compare(x[0].(string), y[0].(string)) })
 	c.reservations = []step{expectStep(qClaimCallAdd, len(list), arg("queue_id", c.params.QueueID), c.session.list(list))}
@@ -140,6 +146,7 @@ func (c *claimer) recordCalls() (steps []step) {
 			got = append(got, []any{c.tokenText(call.ClaimID), held})
 		}
 	}
+
 	if len(got) > 0 {
 		steps = append(steps, expectStep(qClaimCallRecord, len(got), arg("queue_id", c.params.QueueID), c.session.list(got)))
 	}

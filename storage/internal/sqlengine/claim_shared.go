@@ -32,6 +32,7 @@ func (s *Store) joinShared(ctx context.Context, k *claimer) error {
 	if alone || !k.params.Combine || !s.engine.ShareClaims {
 		return nil
 	}
+
 	wanted := core.Wanted(k.params.Calls, core.ServedCalls(len(k.params.Calls)))
 	return s.sharedClaims.Do(k.params, wanted, k, func(group ...*claimer) error {
 		if len(group) == 1 {
@@ -66,6 +67,8 @@ func (s *Store) claimTogether(ctx context.Context, group []*claimer) error {
 	if err != nil {
 		return err
 	}
+
+	// A claim that matches an empty case stays unserved, and Store.Claim then runs it alone.
 	var takers, leased []*claimer
 	for i, k := range group {
 		p := &peeks[i]
@@ -88,6 +91,7 @@ func (s *Store) claimTogether(ctx context.Context, group []*claimer) error {
 	if len(takers) == 0 {
 		return nil
 	}
+
 	err = s.write(ctx, "claim", func(c *session) (_ txAction, err error) {
 		leased, err = c.leaseSelected(ctx, takers)
 		return len(leased) > 0, err
@@ -126,6 +130,7 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 			ids = append(ids, []any{i, k.params.QueueID, id[0]})
 		}
 	}
+
 	// Read the clock first: scan cursors advance to it.
 	steps = slices.Insert(steps, 0, queryStep(qClaimSharedQueues, args(c.list(queues)), func(rows Row) error {
 		var (
@@ -144,6 +149,7 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 		peeks[i].exists = true
 		return err
 	}))
+
 	// Check the claim ids last, so that a request sees either its messages or its earlier call (C14).
 	if len(ids) > 0 {
 		steps = append(steps, queryStep(qClaimSharedReplays, args(c.list(ids)), func(rows Row) error {
@@ -161,6 +167,7 @@ func (c *claimer) peekSteps(p *peek) (steps []step) {
 	p.want = core.Wanted(c.params.Calls, c.res.Calls)
 	parts := segments(c.params.ScanFrom)
 	limit := min(p.want, maxPeek) + peekSlack
+
 	first := parts[0].negPriority
 	for _, part := range parts[min(1, len(parts)-1):] {
 		read := 0
@@ -171,6 +178,7 @@ func (c *claimer) peekSteps(p *peek) (steps []step) {
 			if p.stuck || len(p.found) == p.want {
 				return nil
 			}
+
 			m, err := scanCandidate(rows)
 			read++
 			if m.claimable {
@@ -205,7 +213,10 @@ func (c *session) leaseSelected(ctx context.Context, takers []*claimer) (leased 
 			}
 		}
 	}
-	if len(calls) > 0 { // first, for the reason given at reserveClaimIDs
+
+	// Insert the claim ids before locking messages. Their primary key serializes concurrent requests
+	// with the same id (C14).
+	if len(calls) > 0 {
 		steps = append(steps, expectStep(qClaimSharedRecord, len(calls), c.list(calls)))
 	}
 	err = c.pipeline(ctx, append(steps, queryStep(qClaimSharedLock, args(c.list(messages)), func(rows Row) error {
@@ -217,6 +228,7 @@ func (c *session) leaseSelected(ctx context.Context, takers []*claimer) (leased 
 	if err != nil {
 		return nil, err
 	}
+
 	for _, k := range takers {
 		if !slices.ContainsFunc(k.selected, func(m candidate) bool { return !locked[m.id] }) {
 			leased = append(leased, k)

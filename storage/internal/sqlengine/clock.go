@@ -31,6 +31,7 @@ func (s *Store) CorrectTimes(ctx context.Context, p storage.CorrectTimesParams) 
 	if err != nil {
 		return storage.CorrectTimesResult{}, err
 	}
+
 	res := storage.CorrectTimesResult{Found: len(ahead) > 0, Next: next}
 	pace := s.sweepPacer(ctx)
 	for ids := range slices.Chunk(ahead, s.limits.SweepRows) {
@@ -53,6 +54,7 @@ func (c *session) findAhead(ctx context.Context, after int64, limit int) (ahead 
 	case !errors.Is(err, sql.ErrNoRows):
 		return nil, next, err
 	}
+
 	err = c.each(ctx, qClockPage, args(arg("after", after), arg("last", last)), func(rows Row) error {
 		var id int64
 		err := rows.Scan(&id)
@@ -72,6 +74,7 @@ func (s *Store) correctTimes(ctx context.Context, ids []int64) error {
 		if len(locked) == 0 {
 			return rollback, nil
 		}
+
 		_, err = c.exec(ctx, qClockCorrect, c.ids(slices.Sorted(maps.Keys(locked))), arg("now", s.engine.Values.Time(now)))
 		return commit, err
 	})

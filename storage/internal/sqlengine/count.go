@@ -79,6 +79,7 @@ type counter struct {
 
 func (n *counter) stats(ctx context.Context, o storage.CountOptions) (st storage.QueueStats, err error) {
 	limit := o.RowLimit()
+
 	// Read the tables in the order in which messages pass through them, so that none is missed.
 	var (
 		incoming int64
@@ -98,6 +99,7 @@ func (n *counter) stats(ctx context.Context, o storage.CountOptions) (st storage
 	if err == nil {
 		st, err = core.Count(ctx, n, &first, limit)
 	}
+
 	if err == nil && st.Blocked > 0 {
 		var keys []storage.BlockedKey
 		err = n.session.each(ctx, qSampleKeys, args(arg("queue_id", n.queueID), arg("limit", limit)), func(r Row) error {
@@ -105,6 +107,7 @@ func (n *counter) stats(ctx context.Context, o storage.CountOptions) (st storage
 		})
 		st.OldestBehind = core.OldestBehind(keys, n.now)
 	}
+
 	st.Incoming = incoming
 	st.OldestIncoming = utc(oldest)
 	st.AsOf = n.now
@@ -129,12 +132,14 @@ func (n *counter) Page(ctx context.Context, part core.Part, maxPriority int32, l
 	rows := arg("limit", limit)
 	now := arg("now", values.Time(n.now))
 	priority := arg("neg_priority", -int64(maxPriority))
+
 	scan := func(r Row) error {
 		var lastNegPriority int64
 		err := scanTally(r, &page.Tally, &page.Scanned, &page.FirstID, &page.LastID, &lastNegPriority)
 		page.NextPriority = -lastNegPriority - 1
 		return err
 	}
+
 	switch part {
 	case core.PartLive:
 		err = c.each(ctx, qCountLive, args(queue, rows, now), scan)
@@ -180,8 +185,10 @@ func (n *counter) Sample(ctx context.Context, table core.Part, ids [][]int64) (f
 			rows = append(rows, []any{stratum, id})
 		}
 	}
+
 	queue := arg("queue_id", n.queueID)
 	found = make([]core.Tally, len(ids))
+
 	scan := func(r Row) (err error) {
 		var (
 			stratum int64
@@ -198,6 +205,7 @@ func (n *counter) Sample(ctx context.Context, table core.Part, ids [][]int64) (f
 		found[stratum] = t
 		return err
 	}
+
 	switch table {
 	case core.PartCompleted:
 		after := arg("after", values.Time(n.retention.completedCutoff(n.now)))

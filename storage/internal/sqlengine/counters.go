@@ -49,15 +49,18 @@ func (s *Store) acquireWriter(ctx context.Context) (*sql.Conn, error) {
 	if err != nil {
 		return conn, err
 	}
+
 	checked := logins == s.counters.logins.Load() && !s.counters.due.Load()
 	if checked {
 		return conn, nil
 	}
+
 	if err := s.repairCounters(ctx, conn); err != nil {
 		Discard(conn) // a repair may have left its transaction open
 		_ = conn.Close()
 		return nil, err
 	}
+
 	s.counters.logins.Store(logins)
 	s.counters.due.Store(false)
 	return conn, nil
@@ -72,6 +75,7 @@ func (s *Store) repairCounters(ctx context.Context, conn *sql.Conn) error {
 		rows, err := sqlrows.Text(ctx, conn, text, bind(nil)...)
 		return rows, s.classify("check counters", err, false)
 	}
+
 	return s.options.Schema.RepairCounters(ctx, query, s.log, func(text string) error {
 		text, bind, err := s.engine.Compile(text)
 		if err == nil {

@@ -38,10 +38,12 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 			return q, err
 		}
 	}
+
 	err = s.write(ctx, "delete queue", func(c *session) (_ txAction, err error) {
 		if q, err = c.queueByName(ctx, name); err != nil {
 			return rollback, err
 		}
+
 		if _, err := c.exec(ctx, qGuardDelete, arg("name", s.engine.Values.Name(name))); err != nil {
 			return rollback, err
 		}
@@ -50,6 +52,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 				return rollback, err
 			}
 		}
+
 		n, err := c.exec(ctx, qQueueDelete, arg("queue_id", q.ID))
 		if err != nil {
 			return rollback, err
@@ -57,6 +60,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 		if n == 0 {
 			return rollback, storage.ErrQueueNotFound
 		}
+
 		_, err = c.exec(ctx, qTombstoneAdd, arg("queue_id", q.ID))
 		return commit, err
 	})
@@ -80,6 +84,7 @@ func (c *session) checkEmpty(ctx context.Context, q storage.Queue) error {
 			inUse = len(rows) > 0
 		}
 	}
+
 	if inUse {
 		return storage.ErrQueueNotEmpty
 	}
@@ -102,6 +107,7 @@ func (s *Store) ClearDeleted(ctx context.Context, limit int) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	return s.clearing.ClearDeleted(page, func(id int64) (found bool, err error) {
 		_, err = s.change(ctx, op, TxBulk, func(c *session) (_ txAction, err error) {
 			found, err = c.clearRows(ctx, id, limit)
@@ -129,6 +135,7 @@ func (c *session) clearRows(ctx context.Context, queueID int64, limit int) (foun
 	if len(ids) > 0 {
 		return true, c.clearLive(ctx, queueID, ids)
 	}
+
 	ids, err = c.queryIDs(ctx, qClearFindDead, params...)
 	if err != nil {
 		return false, err
@@ -136,6 +143,7 @@ func (c *session) clearRows(ctx context.Context, queueID int64, limit int) (foun
 	if len(ids) > 0 {
 		return true, c.clearDead(ctx, queueID, ids)
 	}
+
 	for _, table := range []struct{ batch statement }{{qClearCompleted}, {qClearHistory}, {qClearKeys}, {qClearSlots}, {qClearLimit}, {qClearBatches}} {
 		n, err := c.exec(ctx, table.batch, params...)
 		if err != nil {

@@ -49,10 +49,12 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim,
 			if len(list) == 0 {
 				continue
 			}
+
 			if err := c.pipeline(ctx, stage.read(c, list), clockStep(&now)); err != nil {
 				return err
 			}
 		}
+
 		return nil
 	})
 	return d.facts, now, err
@@ -85,6 +87,7 @@ func (d diagnosis) readLive(c *session, list [][]any) step {
 		if keyed != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
 			return nil
 		}
+
 		if f.State == storage.StateSettling {
 			f.Row = core.Record{
 				Action: storage.Action(action.Int16), Outcome: storage.Outcome(outcome.Int16),
@@ -129,6 +132,7 @@ func (d diagnosis) readFinished(c *session, list [][]any) step {
 		if keyed != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
 			return nil
 		}
+
 		f.Row.SettleTime = utc(settled)
 		f.Row.Outcome = core.OutcomeOf(f.State)
 		f.Row.FollowUps, err = core.DecodeRefs(followUps.String)

@@ -61,6 +61,7 @@ func (s keyDriver) Woken(ctx context.Context, limit int) (out core.WokenKeys, er
 			out.Next = utc(first)
 			return nil
 		}
+
 		now := arg("now", s.engine.Values.Time(out.Now))
 		return c.pipeline(ctx,
 			queryStep(qKeysWoken, args(now, arg("limit", limit)), scanWoken(&out.Keys)),
@@ -78,6 +79,7 @@ func (s keyDriver) WokenByQueue(ctx context.Context, now time.Time, limit int) (
 		if err != nil {
 			return err
 		}
+
 		return c.pipelineAll(ctx, core.Map(queues, func(id int64) step {
 			params := args(arg("queue_id", id), until, arg("limit", max(limit/len(queues), 1)))
 			return queryStep(qQueueKeysWoken, params, scanWoken(&keys))
@@ -103,6 +105,7 @@ func (s keyDriver) ClaimedGroups(ctx context.Context, names []core.Key) (keys []
 		if err == nil {
 			err = c.applyOverrides(ctx, groups)
 		}
+
 		for _, g := range groups {
 			if changed[g.id] || g.Limit.MaxClaimsPerSecond > 0 {
 				keys = append(keys, core.QueueKey{KeyID: g.id, QueueID: g.key.QueueID, Name: g.key.Name})
@@ -180,6 +183,7 @@ func (s keyDriver) Repair(ctx context.Context, ids []int64) (out core.RepairedKe
 		if err != nil {
 			return rollback, err
 		}
+
 		groups, err := c.advanceGroups(ctx, groupIDs)
 		out = core.RepairedKeys{Locked: len(keys.ids), More: c.moreReplaced, NextWake: c.wake}
 		for _, g := range groups {
@@ -203,7 +207,7 @@ func (c *session) wakeKeys(ctx context.Context, ids []int64, at time.Time) error
 	return c.setWakeTimes(ctx, core.Map(ids, func(id int64) []any { return []any{id, optionalTime(at)} }))
 }
 
-// setWakeTimes takes pairs of a key's id and a time.
+// setWakeTimes sets the wake times of locked keys. Each row holds a key's id and its time.
 func (c *session) setWakeTimes(ctx context.Context, rows [][]any) error {
 	if len(rows) == 0 {
 		return nil
@@ -220,6 +224,7 @@ func (c *session) tryWake(ctx context.Context, keys map[int64]core.Key) ([]int64
 	if len(locked.ids) == 0 {
 		return nil, nil
 	}
+
 	now, err := c.now(ctx)
 	if err != nil {
 		return nil, err
@@ -236,6 +241,7 @@ func (c *session) changeKeys(ctx context.Context, q *storage.Queue, to *storage.
 		if err := c.findKeys(ctx, names, ids); err != nil {
 			return err
 		}
+
 		groups := make(map[int64]core.Key, len(ids))
 		for name, id := range ids {
 			groups[id] = name
@@ -246,6 +252,7 @@ func (c *session) changeKeys(ctx context.Context, q *storage.Queue, to *storage.
 		}
 		all = all || len(woken) < len(groups)
 	}
+
 	if !all {
 		return nil
 	}
@@ -268,6 +275,7 @@ func (c *session) wakeBlocked(ctx context.Context, queueID int64, rows []expired
 	if len(names) == 0 {
 		return rows, nil
 	}
+
 	ids := map[core.Key]int64{}
 	if err := c.findKeys(ctx, core.SortKeys(names), ids); err != nil {
 		return nil, err
@@ -276,12 +284,14 @@ func (c *session) wakeBlocked(ctx context.Context, queueID int64, rows []expired
 	if err != nil {
 		return nil, err
 	}
+
 	blocked := map[int64]core.Key{}
 	for _, k := range states {
 		if name, ok := expired[k.blockedBy.Int64]; ok {
 			blocked[k.id] = name
 		}
 	}
+
 	woken, err := c.tryWake(ctx, blocked)
 	for _, id := range woken {
 		delete(blocked, id)

@@ -24,6 +24,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		now, err := s.Now(ctx)
 		return storage.EnqueueResult{Now: now}, err
 	}
+
 	if p.FindLocked && p.LockWait > 0 {
 		out, found, err := s.findLocked(ctx, p.Messages)
 		if err != nil {
@@ -33,9 +34,11 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 			return out, nil
 		}
 	}
+
 	names := core.OrderingKeys(p.Messages)
 	fresh := batch{messages: p.Messages, encoded: column.EncodeAll(p.Messages), noWait: p.LockWait > 0 || len(names) > 0}
 	var b batch
+
 	enqueue := func(policy lockPolicy) error {
 		if s.db != nil && fresh.isSingleInsert() { // only a pool has round trips to save
 			done, err := s.enqueueDirectly(ctx, &b, fresh)
@@ -46,6 +49,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 				return nil
 			}
 		}
+
 		_, err := s.change(ctx, "enqueue", TxEnqueue, func(c *session) (txAction, error) {
 			b = fresh
 			b.session = c
@@ -53,6 +57,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		})
 		return err
 	}
+
 	var err error
 	if p.LockWait <= 0 && len(names) > 0 {
 		err = core.RetryLocked(ctx, core.LockTimeout, func(time.Duration) error { return enqueue(waitLocked) })
@@ -62,6 +67,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	if err != nil {
 		return storage.EnqueueResult{}, err
 	}
+
 	return storage.EnqueueResult{Items: b.Items, Now: b.now}, nil
 }
 
@@ -82,6 +88,7 @@ func (s *Store) enqueueDirectly(ctx context.Context, b *batch, fresh batch) (don
 		if !done {
 			return nil
 		}
+
 		b.planWith(nil)
 		rows, err = b.buildRows(ctx, nil)
 		return err
@@ -115,15 +122,18 @@ func (b *batch) enqueue(ctx context.Context, names []core.Key, policy lockPolicy
 	if err != nil {
 		return rollback, err
 	}
+
 	if b.Reused {
 		return rollback, b.checkQueues(ctx)
 	}
+
 	if err := b.insertNew(ctx, keys.byName); err != nil {
 		return rollback, err
 	}
 	if len(b.New) == 0 {
 		return rollback, nil
 	}
+
 	if err := b.cancelInherited(ctx); err != nil {
 		return rollback, err
 	}
@@ -133,6 +143,7 @@ func (b *batch) enqueue(ctx context.Context, names []core.Key, policy lockPolicy
 	if len(b.ended) == 0 {
 		return commit, nil
 	}
+
 	_, err = b.session.promote(ctx, keys)
 	return commit, err
 }
@@ -241,10 +252,12 @@ func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
 	if len(rows) == 0 {
 		return nil
 	}
+
 	ids, err := b.session.insert(ctx, rows)
 	if err != nil {
 		return err
 	}
+
 	b.recordInserted(rows, ids)
 	return b.storeKeys(ctx)
 }
@@ -257,10 +270,12 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 	if len(b.New) == 0 {
 		return nil, nil
 	}
+
 	occupied, err := b.occupiedKeys(ctx, keys)
 	if err != nil {
 		return nil, err
 	}
+
 	rows := make([]MessageRow, 0, len(b.New))
 	for _, i := range b.New {
 		m := &b.messages[i]
@@ -268,17 +283,20 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 		if m.MaxAttempts != 0 {
 			maxAttempts = m.MaxAttempts
 		}
+
 		row := MessageRow{
 			QueueID: m.QueueID, Stage: stageReady, Priority: m.Priority, ReadyTime: b.now, CreateTime: b.now,
 			ExpireTime: ceil(m.ExpireTime), MaxAttempts: maxAttempts, WireBytes: max(m.WireBytes, int64(len(m.Payload))),
 			IdempotencyKey: m.IdempotencyKey, Encoded: b.encoded[i], Payload: m.Payload, InheritsLimit: m.MaxAttempts == 0,
 		}
+
 		grouped := m.InGroup()
 		if b.rows != nil {
 			row.CreateTime = b.rows[i].created
 			grouped = grouped || (m.OrderingKey == "" && b.defaultGroup[m.QueueID]) // G4
 		}
 		row.Group = sql.NullString{String: m.GroupKey, Valid: grouped}
+
 		at := ceil(m.AvailableTime)
 		if m.Delay > 0 {
 			at = b.now.Add(ceilDuration(m.Delay))
@@ -289,6 +307,7 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 			row.ReadyTime = at
 			row.Stage = stageDelayed
 		}
+
 		behind := false
 		if m.OrderingKey != "" {
 			var ok bool
@@ -299,6 +318,7 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 			}
 			occupied[row.KeyID] = true
 		}
+
 		row.AfterBatch = m.AfterBatch
 		row.park(behind)
 		rows = append(rows, row)
@@ -320,6 +340,7 @@ func (r *MessageRow) park(behind bool) {
 	default:
 		r.WaitsFor = waitsForSlot
 	}
+
 	if r.Stage == stageReady {
 		r.ReadyTime = r.CreateTime // tells key_promote that there is no delay
 	}
@@ -350,6 +371,7 @@ func (b *batch) checkQueues(ctx context.Context) error {
 			return err
 		}
 	}
+
 	for _, id := range b.neededQueues() {
 		if !b.has(id) {
 			return storage.ErrQueueNotFound
@@ -377,6 +399,7 @@ func (b *batch) occupiedKeys(ctx context.Context, keys map[core.Key]int64) (map[
 	if len(list) == 0 {
 		return occupied, nil
 	}
+
 	clear(occupied)
 	err := b.session.each(ctx, qEnqueueKeys, args(b.session.ids(list)), func(rows Row) error {
 		var id int64
@@ -397,6 +420,7 @@ func (b *batch) recordInserted(rows []MessageRow, ids []int64) {
 		if !t.keyed() {
 			continue
 		}
+
 		put(&b.ties, i, t)
 		if t.waitsFor < waitsForKey {
 			b.session.noteMember(ref.QueueID, t)

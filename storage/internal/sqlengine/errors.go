@@ -24,14 +24,17 @@ func (s *Store) classify(op string, err error, unknown bool) error {
 	if err == nil {
 		return nil
 	}
+
 	e := s.engine.Errors
 	redacted := err
 	if !core.IsClassified(err) {
 		redacted = s.redact(err)
 	}
+
 	if e.Schema(err) || e.RolledBack(err) || s.broken(err) {
 		s.schemaMonitor.Reset()
 	}
+
 	wrap := func(sentinel error) error {
 		return fmt.Errorf("%s: %s: %w: %w", s.engine.Name, op, sentinel, redacted)
 	}

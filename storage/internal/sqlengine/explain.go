@@ -52,14 +52,17 @@ func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) erro
 		headState       sql.NullInt16
 		ready           bool
 	)
+
 	q, err := c.queueByID(ctx, m.Ref.QueueID)
 	if err != nil {
 		return err
 	}
 	x.Paused = q.Paused
+
 	if err := c.limitsReached(ctx, q, x); err != nil {
 		return err
 	}
+
 	err = c.one(ctx, qExplainMessage, args(queue, id, now),
 		&stage, &state, &x.CancelRequested, &negPriority, &readyTime, &head, &headState, &blockedBy, &ready)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -68,12 +71,17 @@ func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) erro
 	if err != nil {
 		return err
 	}
+
 	x.Settling = storage.State(state) == storage.StateSettling
 	x.LastAttempt = m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
-	// A member of a group that is not due waits for its time, and one whose lease has expired for
-	// Sweep.
+
+	// A group member that is not yet due is stored as parked. It waits only for its ready time, so
+	// it is not reported as parked.
 	x.Parked = stage == stageParked && (m.Blocked || m.State != storage.StatePending)
+
+	// A group member whose lease has expired cannot be claimed until Sweep returns it to its group.
 	ready = ready && (m.State == storage.StatePending || !m.InGroup())
+
 	switch {
 	case head.Valid:
 		x.Head, err = c.refAt(ctx, m.Ref.QueueID, core.PositionOf(head.Int64, true))
@@ -88,6 +96,7 @@ func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) erro
 	if !ready {
 		return nil
 	}
+
 	err = c.one(ctx, qExplainAhead, args(queue, id, now, arg("neg_priority", negPriority), arg("ready_time", v.Time(readyTime))), &x.Ahead)
 	if x.Ahead > core.MaxAhead {
 		x.Ahead = -1
@@ -100,6 +109,7 @@ func (c *session) limitsReached(ctx context.Context, q storage.Queue, x *storage
 	if q.MaxClaimsPerSecond <= 0 && q.MaxInFlight <= 0 {
 		return nil
 	}
+
 	var (
 		b      storage.Bucket
 		leased int32
@@ -108,6 +118,7 @@ func (c *session) limitsReached(ctx context.Context, q storage.Queue, x *storage
 	if err != nil && !errors.Is(err, sql.ErrNoRows) {
 		return err
 	}
+
 	if q.MaxClaimsPerSecond > 0 {
 		x.RateLimit = b.At(q.MaxClaimsPerSecond, x.Now).Tokens(x.Now) < 1
 	}

@@ -20,6 +20,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 		}
 	}
 	names = core.SortKeys(names)
+
 	err = s.read(ctx, "enqueue: find locked keys", func(c *session) error {
 		locked = make(map[core.Key]bool)
 		for i := range messages {
@@ -27,6 +28,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 			if _, known := locked[name]; known || name.Name == "" {
 				continue
 			}
+
 			list := c.list([][]any{{name.QueueID, c.store.engine.Values.NameText(name.Name)}})
 			err := c.each(ctx, qIdempotencyTryLock, args(list), func(Row) error { return nil })
 			locked[name] = err != nil
@@ -34,16 +36,19 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 				return err
 			}
 		}
+
 		clear(ordering)
 		if err := c.findLockedOrderingKeys(ctx, names, ordering); err != nil {
 			return err
 		}
+
 		out.Now, err = c.now(ctx)
 		return err
 	})
 	if err != nil {
 		return out, false, err
 	}
+
 	out.Items = make([]storage.Enqueued, len(messages))
 	for i := range messages {
 		m := &messages[i]
@@ -67,6 +72,7 @@ func (c *session) findLockedOrderingKeys(ctx context.Context, names []core.Key, 
 	if len(names) == 0 {
 		return nil
 	}
+
 	byID := make(map[int64]core.Key)
 	err := c.each(ctx, qKeyIDs, args(c.names(core.SortKeys(names))), func(rows Row) error {
 		var id int64
@@ -82,6 +88,7 @@ func (c *session) findLockedOrderingKeys(ctx context.Context, names []core.Key, 
 	if len(byID) == 0 {
 		return nil
 	}
+
 	ids := make([]int64, 0, len(byID))
 	for id := range byID {
 		ids = append(ids, id)

@@ -15,6 +15,7 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 	if mode.KeyTimeout > 0 || (!core.Keyed(it.Ref) && len(core.OrderingKeys(it.FollowUps)) == 0) {
 		return s.completeOnce(ctx, it, mode.KeyTimeout > 0)
 	}
+
 	err = core.RetryLocked(ctx, core.LockTimeout, func(time.Duration) (err error) {
 		out, err = s.completeOnce(ctx, it, true)
 		return err
@@ -31,6 +32,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		out = storage.SettleResult{Items: make([]storage.Settled, 1)}
 		b = c.newBatch(it.FollowUps)
 		b.noWait = noWait
+
 		keys, err := c.lockAll(ctx, []storage.Ref{it.Ref}, core.OrderingKeys(it.FollowUps), waitLocked)
 		if err != nil {
 			return rollback, err
@@ -38,6 +40,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		if err := b.plan(ctx); err != nil {
 			return rollback, err
 		}
+
 		action, err := c.settle(ctx, []storage.Settlement{*it}, []int{0}, keys, &out)
 		if err != nil {
 			return rollback, err
@@ -45,6 +48,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		if action == rollback {
 			return rollback, nil
 		}
+
 		if b.Reused {
 			err = b.checkQueues(ctx) // fails if a follow-up's queue has been deleted
 		} else {
@@ -57,14 +61,17 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		if b.Reused {
 			return rollback, nil
 		}
+
 		// Store the follow-ups' references, so that a retried completion can return them (S5).
 		refs := arg("follow_ups", s.engine.Values.List(core.EncodeRefs(out.Items[0].FollowUps)))
 		if err := c.execExpect(ctx, qCompleteFollowUps, 1, arg("queue_id", it.Ref.QueueID), arg("id", core.IDOf(it.Ref.Position)), refs); err != nil {
 			return rollback, err
 		}
+
 		_, err = c.promote(ctx, keys)
 		return commit, err
 	})
+
 	out.Ready = core.Union(out.Ready, ready...)
 	if err == nil && b.refusal != 0 {
 		out.Ready = core.AddFollowUps(&out.Items[0], b.Items)

@@ -57,6 +57,7 @@ func (c *session) advanceGroups(ctx context.Context, others []int64) ([]*group, 
 	if err != nil {
 		return nil, err
 	}
+
 	groups, err := c.planGroups(ctx, ids, trustCount)
 	if err != nil {
 		return nil, err
@@ -70,10 +71,12 @@ func (c *session) lockGroups(ctx context.Context, others []int64) ([]int64, erro
 	if len(c.groups)+len(others) == 0 {
 		return nil, nil
 	}
+
 	changed, err := c.lockNames(ctx, c.groups.Keys(), waitLocked)
 	if err != nil {
 		return nil, err
 	}
+
 	free, err := c.lockKeyIDs(ctx, others, skipLocked)
 	return core.Union(changed.ids, free.ids...), err
 }
@@ -83,6 +86,7 @@ func (c *session) planGroups(ctx context.Context, ids []int64, mode countMode) (
 	if len(ids) == 0 {
 		return nil, nil
 	}
+
 	groups, err := c.readGroups(ctx, ids)
 	if err != nil {
 		return nil, err
@@ -90,6 +94,7 @@ func (c *session) planGroups(ctx context.Context, ids []int64, mode countMode) (
 	if err := c.applyOverrides(ctx, groups); err != nil {
 		return nil, err
 	}
+
 	var counts []step
 	if mode != trustCount {
 		counts = append(counts, c.recountStep(groups, mode))
@@ -102,6 +107,7 @@ func (c *session) planGroups(ctx context.Context, ids []int64, mode countMode) (
 	if err := c.pipelineAll(ctx, counts); err != nil {
 		return nil, err
 	}
+
 	return groups, c.pipelineAll(ctx, slices.Concat(core.Map(groups, c.memberSteps)...))
 }
 
@@ -129,12 +135,14 @@ func (c *session) recountStep(groups []*group, mode countMode) step {
 	if mode == countLocked {
 		q = qGroupVerify
 	}
+
 	byID := make(map[int64]*group, len(groups))
 	list := make([][]any, len(groups))
 	for i, g := range groups {
 		byID[g.id] = g
 		list[i] = []any{g.id, flag(g.Limit.MaxInFlight > 0 || g.Limit.Paused || g.Stored.Admitted == 0)}
 	}
+
 	return queryStep(q, args(c.list(list)), func(rows Row) error {
 		var id, surplus int64
 		err := rows.Scan(&id, &surplus)
@@ -153,6 +161,7 @@ func (c *session) applyOverrides(ctx context.Context, groups []*group) error {
 		if !g.hasOverrides {
 			continue
 		}
+
 		if limits[g.key.QueueID] == nil {
 			var s storage.QueueSettings
 			err := c.each(ctx, qQueueGetByID, args(arg("queue_id", g.key.QueueID)), func(rows Row) error {
@@ -165,6 +174,7 @@ func (c *session) applyOverrides(ctx context.Context, groups []*group) error {
 			}
 			limits[g.key.QueueID] = s.GroupLimits()
 		}
+
 		g.Limit = limits[g.key.QueueID](g.name())
 	}
 	return nil
@@ -211,6 +221,7 @@ func scanMembers(into *[]core.Member) func(Row) error {
 func (c *session) changeGroups(ctx context.Context, groups []*group) error {
 	changed := c.groups
 	c.groups = nil
+
 	var ids []int64
 	for _, g := range groups {
 		for _, m := range g.Plan(nil).Moves {
@@ -221,12 +232,14 @@ func (c *session) changeGroups(ctx context.Context, groups []*group) error {
 	if err != nil {
 		return err
 	}
+
 	var moves, states [][]any
 	for _, g := range groups {
 		g.plan = g.Plan(g.inPlace(locked))
 		if _, ok := changed[g.key]; ok && g.needsRecheck() {
 			g.plan.State.WakeTime = g.Now
 		}
+
 		moves = append(moves, core.Map(g.plan.Moves, moveRow)...)
 		if s := g.plan.State; !s.Equal(g.Stored) {
 			states = append(states, []any{g.id, s.Admitted, s.Tokens, s.Unclaimed, optionalTime(s.TokenTime), optionalTime(s.WakeTime)})
@@ -235,11 +248,13 @@ func (c *session) changeGroups(ctx context.Context, groups []*group) error {
 			c.ready = core.Union(c.ready, g.key.QueueID)
 		}
 	}
+
 	return c.pipeline(ctx, slices.Concat(c.writeSteps(qGroupMove, moves), c.writeSteps(qGroupSave, states))...)
 }
 
 // needsRecheck reports whether g's plan holds members back in a group that is paused or was unused.
-// A concurrent change of its limits cannot see them, and no other transaction may follow (G5).
+// A concurrent change of the group's limits cannot see those members, and no later transaction may
+// touch the group, so the caller must schedule another look at it (G5).
 func (g *group) needsRecheck() bool {
 	if g.Limit.Paused {
 		return g.hasWaiting

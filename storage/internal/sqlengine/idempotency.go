@@ -28,6 +28,7 @@ func (b *batch) plan(ctx context.Context, extra ...step) error {
 	if err != nil {
 		return err
 	}
+
 	b.planWith(owners)
 	if b.Reused {
 		b.now, err = b.session.now(ctx)
@@ -61,11 +62,13 @@ func (b *batch) lockIdempotencyKeys(ctx context.Context, extra ...step) (map[cor
 	if len(names) == 0 {
 		return nil, b.session.pipeline(ctx, extra...)
 	}
+
 	owners := make(map[core.Key]core.KeyOwner)
 	q := qIdempotencyLock
 	if b.noWait {
 		q = qIdempotencyTryLock
 	}
+
 	lock := queryStep(q, args(b.session.names(core.SortKeys(names))), func(rows Row) error {
 		var k core.Key
 		var h core.KeyOwner
@@ -73,6 +76,7 @@ func (b *batch) lockIdempotencyKeys(ctx context.Context, extra ...step) (map[cor
 		owners[k] = h
 		return err
 	})
+
 	err := b.session.pipeline(ctx, append([]step{lock}, extra...)...)
 	if err != nil && b.noWait && b.session.store.runner.RowLocked(err) {
 		return nil, errKeyLocked
@@ -87,6 +91,7 @@ func (c *session) describeOwners(ctx context.Context, owners map[core.Key]core.K
 	for k, h := range owners {
 		messages = append(messages, []any{k.QueueID, core.IDOf(h.Position)})
 	}
+
 	stored, err := c.summaries(ctx, messages)
 	for k, h := range owners {
 		m, ok := stored[core.IDOf(h.Position)]
@@ -137,6 +142,7 @@ func (b *batch) storeKeys(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if len(b.insertKeys) == 0 {
 		return nil
 	}
@@ -155,6 +161,7 @@ func (b *batch) keyList(indexes []int) Arg {
 		names[n] = core.Key{QueueID: b.messages[i].QueueID, Name: b.messages[i].IdempotencyKey}
 		indexByKey[names[n]] = i
 	}
+
 	list := make([][]any, len(indexes))
 	for n, name := range core.SortKeys(names) {
 		i := indexByKey[name]

@@ -34,12 +34,14 @@ func (s *Store) Import(ctx context.Context, p storage.ImportParams) (out storage
 	return out, nil
 }
 
-// importAll is the body of an Import transaction. See core.ToInsert.
+// importAll is the body of an Import transaction. It inserts the messages as pending ones, restores
+// their attempt history, and then moves those that were imported in a final state.
 func (b *batch) importAll(ctx context.Context, p storage.ImportParams) (txAction, error) {
 	keys, err := b.session.lockNames(ctx, core.OrderingKeys(b.messages), waitLocked)
 	if err != nil {
 		return rollback, err
 	}
+
 	if err := b.plan(ctx, b.queuesStep()); err != nil {
 		return rollback, err
 	}
@@ -47,6 +49,7 @@ func (b *batch) importAll(ctx context.Context, p storage.ImportParams) (txAction
 		b.Items = b.Preview()
 		return rollback, b.checkQueues(ctx)
 	}
+
 	if err := b.insertNew(ctx, keys.byName); err != nil {
 		return rollback, err
 	}
@@ -56,6 +59,7 @@ func (b *batch) importAll(ctx context.Context, p storage.ImportParams) (txAction
 	if err := b.finishImported(ctx, p.Messages); err != nil {
 		return rollback, err
 	}
+
 	if err := b.blockImported(ctx, p.Messages, keys); err != nil {
 		return rollback, err
 	}
@@ -71,6 +75,7 @@ func (b *batch) restorePast(ctx context.Context, imported []storage.Imported) er
 		if !core.HasPast(m) {
 			continue
 		}
+
 		var claimed, checkpoint any
 		if !m.ClaimTime.IsZero() {
 			claimed = jsonTime(m.ClaimTime)
@@ -78,12 +83,14 @@ func (b *batch) restorePast(ctx context.Context, imported []storage.Imported) er
 		if len(m.Checkpoint) > 0 {
 			checkpoint = b.session.store.engine.Values.BytesText(m.Checkpoint)
 		}
+
 		rows = append(rows, []any{
 			core.IDOf(b.Items[i].Ref.Position), m.Attempt, m.Limit(), m.LimitBase,
 			m.WorkerID, claimed, nullText(m.LastError), m.ReasonCode,
 			nullText(column.EncodeAttempts(m.FailedAttempts)), nullText(m.Progress), checkpoint,
 		})
 	}
+
 	for _, part := range splitList(rows) {
 		if err := b.session.execExpect(ctx, qImportPast, len(part), b.session.list(part)); err != nil {
 			return err
@@ -110,12 +117,14 @@ func (b *batch) finishImported(ctx context.Context, imported []storage.Imported)
 			moves = append(moves, b.end(i, m.State, m.DeadReason))
 		}
 	}
+
 	if err := b.session.moveToDead(ctx, b.now, moves); err != nil {
 		return err
 	}
 	if len(ids) == 0 {
 		return nil
 	}
+
 	for _, part := range splitList(completed) {
 		err := b.session.execExpect(ctx, qImportCompleted, len(part), b.session.list(part), arg("now", b.session.store.engine.Values.Time(b.now)))
 		if err != nil {
@@ -131,10 +140,12 @@ func (b *batch) blockImported(ctx context.Context, imported []storage.Imported, 
 		key := core.Key{QueueID: imported[i].QueueID, Name: imported[i].OrderingKey}
 		return deadHead{keyID: keys.byName[key], ref: b.Items[i].Ref}
 	})
+
 	states, err := b.session.readKeys(ctx, core.Map(heads, func(h deadHead) int64 { return h.keyID }))
 	if err != nil {
 		return err
 	}
+
 	blocked := map[int64]bool{}
 	for _, k := range states {
 		blocked[k.id] = k.blocked

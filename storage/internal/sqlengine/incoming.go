@@ -97,6 +97,7 @@ func (s *Store) listMovingRows(ctx context.Context, op string, f storage.Incomin
 	if len(found) == 0 && !errors.Is(err, storage.ErrLocked) {
 		return nil, err
 	}
+
 	err = s.withKeyTimeout(ctx, 100*time.Millisecond, func(policy lockPolicy) error {
 		return s.write(ctx, op, func(c *session) (txAction, error) {
 			locked, err := c.lockNames(ctx, core.Map(f.Keys, keyName), policy)
@@ -106,6 +107,7 @@ func (s *Store) listMovingRows(ctx context.Context, op string, f storage.Incomin
 			if len(locked.byName) < len(f.Keys) {
 				return rollback, errKeyLocked
 			}
+
 			rows, err = c.listKeys(ctx, f)
 			return rollback, err // discards the keys that lockNames created
 		})
@@ -131,6 +133,7 @@ func (c *session) listIncoming(ctx context.Context, q statement, params ...Arg) 
 		)
 		err := r.Scan(&in.Seq, &in.Queue, &in.QueueID, &in.IdempotencyKey, &in.OrderingKey, &group, &home, &batch, &in.Batch.QueueID,
 			&flow, &in.PayloadBytes, &in.CreateTime, &refusal)
+
 		in.GroupKey = group.String
 		in.Batch.Queue = home.String
 		in.Batch.Key = batch.String
@@ -201,6 +204,7 @@ func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incomin
 				return 0, err
 			}
 		}
+
 		return c.exec(ctx, qIncomingRefuse, c.incomingIDs(rows), arg("reason", s.engine.Values.Text(reason)))
 	})
 }
@@ -211,6 +215,7 @@ func (s ingestDriver) ResolveIncoming(ctx context.Context, rows []storage.Incomi
 		if discard {
 			return c.discardIncoming(ctx, rows)
 		}
+
 		// A transaction that adds a newer version must find the row either refused or waiting (DB1).
 		keys := slices.DeleteFunc(orderingKeys(rows), func(k storage.OrderingKey) bool { return k.QueueID == 0 })
 		if _, err := c.lockNames(ctx, core.Map(keys, keyName), waitLocked); err != nil {
@@ -231,12 +236,14 @@ func (c *session) discardIncoming(ctx context.Context, rows []storage.Incoming) 
 	if len(ids) == 0 {
 		return 0, nil
 	}
+
 	slices.Sort(ids)
 	for _, r := range rows {
 		if _, locked := slices.BinarySearch(ids, r.Seq); locked && r.Batch.QueueID != 0 {
 			c.batches.Discard(r.Batch, r.BatchInherited)
 		}
 	}
+
 	c.removals = append(c.removals, expectStep(qIncomingDelete, len(ids), c.ids(ids), refused))
 	return int64(len(ids)), nil
 }
@@ -261,6 +268,7 @@ func (c *session) retryCreated(ctx context.Context, queue string) error {
 	if err != nil {
 		return err
 	}
+
 	ids, err := c.queryIDs(ctx, qIncomingMembers, arg("queue", c.store.engine.Values.Name(queue)), arg("limit", core.RetriedOnCreate))
 	for _, r := range rows {
 		ids = append(ids, r.Seq)

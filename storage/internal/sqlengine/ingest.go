@@ -37,12 +37,14 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 		if res, rows, err = s.moveOnce(ctx, rows); err != nil {
 			break
 		}
+
 		core.AddIngested(&out.IngestResult, res)
 		out.Left = out.Left || res.Left
 		if len(rows) == 0 {
 			return out, nil
 		}
 	}
+
 	if err != nil && out.Now.IsZero() {
 		if errors.Is(err, ErrDatabaseLocked) {
 			// Splitting the batch would not help.
@@ -50,6 +52,7 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 		}
 		return out, err
 	}
+
 	out.Left = true // the next call meets the error again
 	out.Locked = core.Map(orderingKeys(rows), keyName)
 	return out, nil
@@ -64,10 +67,12 @@ func (s *Store) moveOnce(ctx context.Context, listed []storage.Incoming) (res st
 		res = storage.IngestResult{}
 		busy = nil
 		b = &batch{session: c}
+
 		keys, err := c.lockNames(ctx, core.Map(orderingKeys(listed), keyName), skipLocked)
 		if err != nil {
 			return rollback, err
 		}
+
 		var free []storage.Incoming
 		for _, r := range listed {
 			if _, locked := keys.byName[core.Key{QueueID: r.QueueID, Name: r.OrderingKey}]; locked || r.OrderingKey == "" {
@@ -76,12 +81,14 @@ func (s *Store) moveOnce(ctx context.Context, listed []storage.Incoming) (res st
 				busy = append(busy, r)
 			}
 		}
+
 		if b.rows, res.Left, err = c.lockIncoming(ctx, free); err != nil {
 			return rollback, err
 		}
 		if len(b.rows) == 0 {
 			return rollback, nil
 		}
+
 		if err := b.ingest(ctx, keys, &res); err != nil {
 			return rollback, err
 		}
@@ -125,16 +132,19 @@ func (c *session) lockIncoming(ctx context.Context, batch []storage.Incoming) (r
 	if len(batch) == 0 {
 		return nil, false, nil
 	}
+
 	listed := make(map[int64]*storage.Incoming, len(batch))
 	for i := range batch {
 		listed[batch[i].Seq] = &batch[i]
 	}
+
 	locked := make(map[int64]incomingMessage, len(batch))
 	err = c.each(ctx, qIngestLock, args(c.incomingIDs(batch)), func(r Row) error {
 		m, err := scanIncoming(r, listed)
 		locked[m.id] = m
 		return err
 	})
+
 	keys := orderingKeys(batch)
 	if err == nil && len(keys) > 0 {
 		stopped := map[storage.OrderingKey]bool{}
@@ -154,6 +164,7 @@ func (c *session) lockIncoming(ctx context.Context, batch []storage.Incoming) (r
 	} else {
 		left = len(locked) < len(batch)
 	}
+
 	for _, r := range batch {
 		if m, ok := locked[r.Seq]; ok {
 			rows = append(rows, m)
@@ -173,6 +184,7 @@ func scanIncoming(r Row, listed map[int64]*storage.Incoming) (m incomingMessage,
 	if err != nil {
 		return m, err
 	}
+
 	in := listed[m.id]
 	m.Queue = in.Queue
 	m.QueueID = in.QueueID
@@ -181,6 +193,7 @@ func scanIncoming(r Row, listed map[int64]*storage.Incoming) (m incomingMessage,
 	m.GroupKey = in.GroupKey
 	m.Batch = in.Batch
 	m.created = in.CreateTime
+
 	m.AvailableTime = utc(available)
 	m.ExpireTime = utc(expire)
 	if delay.Valid {
@@ -197,6 +210,7 @@ func (b *batch) decodeRows() (replaced []int, err error) {
 		if err := r.encoded.DecodeIncoming(&r.NewMessage); err != nil {
 			return nil, &core.InvalidRowError{Reason: err.Error()}
 		}
+
 		stored := storage.DecodeFlow(r.encoded.Flow.String)
 		flow := r.Flow()
 		flow.ReplacedBy = stored.ReplacedBy
@@ -205,6 +219,7 @@ func (b *batch) decodeRows() (replaced []int, err error) {
 			r.Payload = nil
 			replaced = append(replaced, i)
 		}
+
 		b.messages = append(b.messages, r.NewMessage)
 		b.encoded = append(b.encoded, r.encoded)
 	}
@@ -219,9 +234,11 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 	if err != nil {
 		return err
 	}
+
 	if err := b.plan(ctx); err != nil {
 		return err
 	}
+
 	// The producer has already committed and cannot receive an error. A row that reuses an
 	// idempotency key with different content is therefore inserted and immediately dead-lettered
 	// (E3).
@@ -236,6 +253,7 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 	}
 	b.New = append(b.New, reused...)
 	slices.Sort(b.New)
+
 	res.Reused = len(reused)
 	res.Inserted = len(b.New) - len(reused)
 	res.Duplicates = len(b.messages) - len(b.New)
@@ -245,14 +263,17 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 			c.batches.Drop(b.messages[i].Batch)
 		}
 	}
+
 	replaced = slices.DeleteFunc(replaced, func(i int) bool { return !slices.Contains(b.New, i) })
 	if err := b.insertNew(ctx, keys.byName); err != nil {
 		return err
 	}
 	res.Now = b.now
+
 	if err := b.deadLetterReused(ctx, reused); err != nil {
 		return err
 	}
+
 	var moves []deadMove
 	for _, i := range replaced {
 		moves = append(moves, b.end(i, storage.StateCancelled, storage.DeadReasonNone))
@@ -260,12 +281,14 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 	if err := c.moveToDead(ctx, b.now, moves); err != nil {
 		return err
 	}
+
 	if err := b.cancelInherited(ctx); err != nil {
 		return err
 	}
 	if err := b.replace(ctx, keys.byName); err != nil {
 		return err
 	}
+
 	for _, i := range b.New {
 		if slices.Contains(reused, i) {
 			continue
@@ -278,6 +301,7 @@ func (b *batch) ingest(ctx context.Context, keys lockedKeys, res *storage.Ingest
 		}
 		res.Ready = core.AddReady(res.Ready, at, b.Items[i].Ref.QueueID)
 	}
+
 	ids := core.Map(b.rows, func(r incomingMessage) int64 { return r.id })
 	c.removals = append(c.removals, expectStep(qIncomingDelete, len(ids), c.ids(ids), refusedArg(false)))
 	return nil
@@ -297,6 +321,7 @@ func (b *batch) deadLetterReused(ctx context.Context, reused []int) error {
 			heads = append(heads, deadHead{keyID: m.ties.key.Int64, ref: m.ref})
 		}
 	}
+
 	if err := b.session.pipeline(ctx, b.session.writeSteps(qIngestReused, ids)...); err != nil {
 		return err
 	}

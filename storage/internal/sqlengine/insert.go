@@ -64,6 +64,7 @@ func (r *MessageRow) AppendArgs(list []Arg, v Values) []Arg {
 	if payload == nil {
 		payload = []byte{}
 	}
+
 	for name, value := range r.Columns() {
 		list = append(list, arg(name, value))
 	}
@@ -109,6 +110,7 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 		if len(inserted) != n {
 			return nil, fmt.Errorf("%s: the database returned %d message ids, expected %d", qMessageInsert, len(inserted), n)
 		}
+
 		ids = append(ids, inserted...)
 		rows = rows[n:]
 	}
@@ -123,6 +125,7 @@ func (c *session) insertWithKey(ctx context.Context, row MessageRow, hash []byte
 	if !ok {
 		return nil, fmt.Errorf("%s: the session is not in autocommit mode", qIdempotencyAddLast)
 	}
+
 	key := execStep(qIdempotencyAddLast, new(int64),
 		arg("queue_id", row.QueueID), arg("name", e.Values.Name(row.IdempotencyKey)), arg("content_hash", e.Values.Bytes(hash)))
 	insert := c.store.statements[qMessageInsert]

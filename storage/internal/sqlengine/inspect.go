@@ -41,6 +41,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	if payload {
 		content = core.WholeContent
 	}
+
 	params := args(arg("id", core.IDOf(ref.Position)), arg("queue_id", ref.QueueID), arg("payload", int32(content)))
 	for _, lookup := range []struct {
 		q    statement
@@ -59,6 +60,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 		if err != nil {
 			return m, err
 		}
+
 		// The query ignores the create time and the position's lowest bit, which is not part of the
 		// row id. Compare the whole Ref here.
 		if m.Ref == ref && ref.Position > 0 {

@@ -35,6 +35,7 @@ func (c *session) jsonArg(name string, rows [][]any) Arg {
 	if rows == nil {
 		rows = [][]any{}
 	}
+
 	text, err := json.Marshal(rows)
 	if err != nil {
 		// Report the error by making the statement fail: no driver accepts a value of this type.

@@ -79,12 +79,15 @@ func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.
 	for name, id := range k.byName {
 		found[id] = name
 	}
+
 	if err := c.findKeysOf(ctx, refs, k.byMessage, found); err != nil {
 		return k, err
 	}
+
 	if err := c.lockSorted(ctx, found, policy, &k); err != nil {
 		return k, err
 	}
+
 	if policy == skipLocked {
 		for name, id := range k.byName {
 			if !slices.Contains(k.ids, id) {
@@ -99,6 +102,7 @@ func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.
 		}
 		return k, nil
 	}
+
 	if len(k.ids) != len(found) {
 		// SweepKeys deleted an unused ordering key between the lookup and the lock.
 		return k, ErrConflict
@@ -117,6 +121,7 @@ func (s *Store) withKeyTimeout(ctx context.Context, timeout storage.LockWait, ru
 	if timeout <= 0 {
 		return run(waitLocked)
 	}
+
 	const maxDelay = 16 * time.Millisecond
 	var err error
 	for range (retry.Policy{Delay: 2 * time.Millisecond, MaxDelay: maxDelay, MaxRetries: 2 + int(timeout/maxDelay)}).Attempts(ctx) {
@@ -159,9 +164,11 @@ func (c *session) lockSorted(ctx context.Context, found map[int64]core.Key, poli
 	if len(found) == 0 {
 		return nil
 	}
+
 	sorted := slices.SortedFunc(maps.Keys(found), func(a, b int64) int {
 		return cmp.Or(core.CompareKeys(found[a], found[b]), cmp.Compare(a, b))
 	})
+
 	q := qKeyLock
 	if policy == skipLocked {
 		q = qKeyTryLock
@@ -177,10 +184,12 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 	if len(names) == 0 {
 		return nil
 	}
+
 	names = core.SortKeys(slices.Clone(names))
 	if err := c.findKeys(ctx, names, ids); err != nil {
 		return err
 	}
+
 	missing := slices.DeleteFunc(names, func(n core.Key) bool {
 		_, ok := ids[n]
 		return ok
@@ -188,6 +197,7 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 	if len(missing) == 0 {
 		return nil
 	}
+
 	want := len(ids) + len(missing)
 	_, err := c.exec(ctx, qKeyAdd, c.names(missing))
 	switch {
@@ -196,6 +206,7 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 	case err != nil:
 		return err
 	}
+
 	if err := c.findKeys(ctx, missing, ids); err != nil {
 		return err
 	}
@@ -236,6 +247,7 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage 
 	if len(rows) == 0 {
 		return nil
 	}
+
 	return c.each(ctx, qMessageKeys, args(c.list(rows)), func(rows Row) error {
 		var message, id int64
 		var n core.Key
@@ -261,6 +273,7 @@ func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked boo
 	if locked {
 		return true, true, nil
 	}
+
 	live, err = c.selectsMessage(ctx, qMessageExists, ref)
 	return live, false, err
 }

@@ -103,6 +103,7 @@ func (c *session) readAllowance(ctx context.Context, queueID int64, want int) (*
 	if err != nil {
 		return nil, err
 	}
+
 	l := &allowance{session: c, allowed: want}
 	if l.queue, err = c.queueByID(ctx, queueID); err != nil {
 		return nil, err
@@ -110,6 +111,7 @@ func (c *session) readAllowance(ctx context.Context, queueID int64, want int) (*
 	if !limited(l.queue) || l.queue.Paused {
 		return l, nil
 	}
+
 	if !found {
 		// The queue has no claim_limit row yet if someone set its limit by editing the queue table.
 		if err := c.syncLimit(ctx, l.queue); err != nil {
@@ -123,6 +125,7 @@ func (c *session) readAllowance(ctx context.Context, queueID int64, want int) (*
 			return nil, ErrConflict
 		}
 	}
+
 	now, err := c.now(ctx)
 	if err != nil {
 		return nil, err
@@ -130,12 +133,14 @@ func (c *session) readAllowance(ctx context.Context, queueID int64, want int) (*
 	if l.queue.MaxClaimsPerSecond > 0 {
 		l.bucket = row.bucket.At(l.queue.MaxClaimsPerSecond, now)
 	}
+
 	leased := 0
 	if l.queue.MaxInFlight > 0 {
 		if leased, err = l.countLeases(ctx, row.needsBackfill); err != nil {
 			return nil, err
 		}
 	}
+
 	l.allowed, l.reason = core.Allow(want, l.queue.MaxInFlight, leased, l.bucket, now)
 	return l, nil
 }
@@ -152,6 +157,7 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 	if err != nil {
 		return 0, err
 	}
+
 	if len(expired) > 0 {
 		// A lease that appears expired may still count toward the limit, because an uncommitted
 		// transaction may have renewed it or settled the message. Such a transaction holds the
@@ -165,6 +171,7 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 			l.slots[i].active = l.slots[i].active && !ended[l.slots[i].id]
 		}
 	}
+
 	for _, s := range l.slots {
 		if s.active {
 			leased++
@@ -187,6 +194,7 @@ func (l *allowance) readSlots(ctx context.Context) (expired []int64, err error) 
 		if err := rows.Scan(&s.number, &s.id, &leaseState, &end); err != nil {
 			return err
 		}
+
 		switch leaseState {
 		case 1:
 			expired = append(expired, s.id)
@@ -208,9 +216,11 @@ func (l *allowance) backfill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if err := l.assignSlots(ctx, ids); err != nil {
 		return err
 	}
+
 	l.wrote = true
 	_, err = l.session.exec(ctx, qLimitFilled, queue)
 	return err
@@ -226,21 +236,25 @@ func (l *allowance) assignSlots(ctx context.Context, ids []int64) error {
 		slotByID[s.id] = i
 		next = max(next, s.number+1)
 	}
+
 	for _, id := range ids {
 		if i, ok := slotByID[id]; ok {
 			l.slots[i].active = true
 		}
 	}
+
 	for i, s := range l.slots {
 		if !s.active {
 			free = append(free, i)
 		}
 	}
+
 	var set, add [][]any
 	for _, id := range ids {
 		if _, ok := slotByID[id]; ok {
 			continue
 		}
+
 		if len(free) > 0 {
 			s := &l.slots[free[0]]
 			s.id = id
@@ -249,10 +263,12 @@ func (l *allowance) assignSlots(ctx context.Context, ids []int64) error {
 			free = free[1:]
 			continue
 		}
+
 		l.slots = append(l.slots, slot{next, id, true})
 		add = append(add, []any{next, id})
 		next++
 	}
+
 	queue := arg("queue_id", l.queue.ID)
 	if len(set) > 0 {
 		if _, err := l.session.exec(ctx, qLimitSlotSet, queue, l.session.list(set)); err != nil {
@@ -273,6 +289,7 @@ func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *s
 	if len(claimed) < l.allowed {
 		l.reason = storage.LimitNone // the queue ran out of messages before the limit applied
 	}
+
 	if len(claimed) > 0 && l.queue.MaxInFlight > 0 {
 		ids := make([]int64, len(claimed))
 		for i, m := range claimed {
@@ -283,6 +300,7 @@ func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *s
 			return err
 		}
 	}
+
 	if len(claimed) > 0 && l.queue.MaxClaimsPerSecond > 0 {
 		// Read the clock again before charging the rate limit's token bucket. With the time from
 		// the start of the claim, the bucket would refill while the claim runs and admit the next
@@ -297,6 +315,7 @@ func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *s
 			return err
 		}
 	}
+
 	res.Limit = l.reason
 	if l.reason != storage.LimitNone {
 		res.More = false

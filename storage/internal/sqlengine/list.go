@@ -61,6 +61,7 @@ func listSources(statuses core.StatusSet, oldestFirst bool) []listSource {
 		completed.windowEnd = qPageCompletedOldest
 		dead.windowEnd = qPageDeadOldest
 	}
+
 	var sources []listSource
 	switch {
 	case !statuses.HasState(storage.StatePending, storage.StateProcessing):
@@ -70,10 +71,12 @@ func listSources(statuses core.StatusSet, oldestFirst bool) []listSource {
 	case statuses.Has(storage.StatusDead):
 		sources = append(sources, dead) // a redrive moves messages back
 	}
+
 	sources = append(sources, live)
 	if statuses.Has(storage.StatusCompleted) {
 		sources = append(sources, completed)
 	}
+
 	if !statuses.Has(storage.StatusDead) {
 		dead.ids = qIDsCancelled // avoids scanning the dead letters, which share the table
 	}
@@ -101,6 +104,7 @@ func (d candidateFinder) find(ctx context.Context, f *core.Prefilter, w *core.Wi
 	if err != nil {
 		return nil, fmt.Errorf("%s: list messages: %w", d.store.engine.Name, err)
 	}
+
 	var found []core.Candidate
 	err = d.store.read(ctx, "list messages", func(c *session) error {
 		found = nil
@@ -128,6 +132,7 @@ func (d candidateFinder) findInTable(
 		found = append(found, core.Candidate{Position: core.PositionOf(id, keyed == 1), Bytes: size})
 		return err
 	}
+
 	ids, known, err := d.knownIDs(ctx, c, source, queueID, w)
 	if err != nil {
 		return nil, err
@@ -139,6 +144,7 @@ func (d candidateFinder) findInTable(
 		err = c.each(ctx, source.byID, append(args(c.ids(ids)), filter...), add)
 		return found, err
 	}
+
 	end, err := c.queryIDs(ctx, source.windowEnd, append(idRange(w), arg("queue_id", queueID), arg("rows", int64(w.Rows-1)))...)
 	if err != nil {
 		return nil, err
@@ -146,6 +152,7 @@ func (d candidateFinder) findInTable(
 	if len(end) > 0 {
 		endAtID(w, end[0])
 	}
+
 	err = c.each(ctx, source.inRange, append(idRange(w), filter...), add)
 	return found, err
 }
@@ -158,10 +165,12 @@ func (d candidateFinder) knownIDs(ctx context.Context, c *session, source listSo
 	if source.ids == "" || d.many[source.ids] {
 		return nil, false, nil
 	}
+
 	ids, err := c.queryIDs(ctx, source.ids, arg("queue_id", queueID), arg("limit", int64(fewRows+1)))
 	if err != nil {
 		return nil, false, err
 	}
+
 	if len(ids) > fewRows {
 		d.many[source.ids] = true
 		return nil, false, nil
@@ -286,14 +295,17 @@ func (s *Store) fetchMessages(ctx context.Context, queueID int64, positions []in
 			if err != nil {
 				return err
 			}
+
 			missing = slices.DeleteFunc(missing, func(id int64) bool { return found[id] })
 			if len(missing) == 0 {
 				break
 			}
 		}
+
 		now, err = c.now(ctx)
 		return err
 	})
+
 	if err == nil && content == core.WholeContent {
 		err = s.markBlockers(ctx, queueID, messages)
 	}

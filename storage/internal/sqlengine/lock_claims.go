@@ -34,6 +34,7 @@ func (c *session) claimsToLock(claims []storage.HeldClaim) [][]any {
 	for i, h := range claims {
 		rows[i] = append([]any{i}, c.claimRow(h)...)
 	}
+
 	// Lock in id order.
 	slices.SortFunc(rows, func(a, b []any) int { return cmp.Compare(a[2].(int64), b[2].(int64)) })
 	return rows

@@ -37,6 +37,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
+
 			if calls, err = c.oldCalls(ctx, from, now.Add(-core.ClaimIDRetention)); err != nil {
 				return err
 			}
@@ -46,6 +47,7 @@ func (s *Store) Maintain(ctx context.Context) error {
 		if err == nil && len(inactive) > 0 {
 			err = s.removeCalls(ctx, inactive)
 		}
+
 		if err != nil {
 			return false, err
 		}
@@ -87,10 +89,12 @@ func (c *session) inactiveCalls(ctx context.Context, calls []oldCall) ([]oldCall
 			}
 			n++
 		}
+
 		live, err := c.queryIDSet(ctx, qMaintainHeld, c.list(rows))
 		if err != nil {
 			return nil, err
 		}
+
 		for i, call := range calls[:n] {
 			if !live[int64(i)] {
 				inactive = append(inactive, call)

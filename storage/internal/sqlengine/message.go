@@ -56,6 +56,7 @@ func (s *liveScanner) scan(rows Row) (storage.Claimed, error) {
 	if err := rows.Scan(s.targets...); err != nil {
 		return storage.Claimed{}, err
 	}
+
 	out := s.out
 	m := &out.Message
 	m.Ref.Position = core.PositionOf(s.id, s.key.Valid || s.group.Valid || s.encoded.Flow.Valid)
@@ -72,9 +73,11 @@ func (s *liveScanner) scan(rows Row) (storage.Claimed, error) {
 	m.ExpireTime = utc(s.expire)
 	m.ClaimTime = utc(s.claimed)
 	m.Progress = s.progress.String
+
 	if s.state == storage.StateProcessing {
 		m.LeaseEnd = utc(s.leaseEnd)
 	}
+
 	err := s.encoded.DecodeInto(m)
 	return out, err
 }
@@ -93,6 +96,7 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 		nextLimit                    int32
 		blocked                      bool
 	)
+
 	live := newLiveScanner(c.store.engine.Values, &reason, &settled, &delay, &failure, &reasonCode, &result, &history, &nextLimit, &blocked)
 	out, err := live.scan(rows)
 	m := out.Message
@@ -107,6 +111,7 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	if live.state != storage.StateSettling {
 		return m, nil
 	}
+
 	m.DeadReason = storage.DeadReason(reason.Int16)
 	m.Result = result
 	if m.State == storage.StatePending {
@@ -114,6 +119,7 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	} else {
 		m.FinishTime = utc(settled)
 	}
+
 	if m.State == storage.StateCompleted {
 		m.Checkpoint = nil
 		m.ReasonCode = core.VisibleCode(m.State, m.ReasonCode)
@@ -145,12 +151,14 @@ func scanFinished(rows Row) (storage.Message, error) {
 	if err != nil {
 		return m, err
 	}
+
 	m.Ref.Position = core.PositionOf(id, m.OrderingKey != "" || group.Valid || encoded.Flow.Valid)
 	m.Ref.Created = m.CreateTime.UnixMicro()
 	m.InheritsLimit = limitBase.Valid
 	setGroup(&m, group)
 	m.LastError = core.SanitizeText(lastError.String)
 	m.ReasonCode = core.VisibleCode(m.State, core.SanitizeText(m.ReasonCode))
+
 	m.CreateTime = m.CreateTime.UTC()
 	m.ReadyTime = m.ReadyTime.UTC()
 	m.FinishTime = m.FinishTime.UTC()
@@ -158,6 +166,7 @@ func scanFinished(rows Row) (storage.Message, error) {
 	m.ClaimTime = utc(claimed)
 	m.FailedAttempts = column.DecodeAttempts(history.String)
 	m.Progress = progress.String
+
 	err = encoded.DecodeInto(&m)
 	return m, err
 }

@@ -79,6 +79,7 @@ func (c *session) pipeline(ctx context.Context, steps ...step) error {
 	if !pooled || len(steps) < 2 {
 		return c.runSequentially(ctx, steps)
 	}
+
 	calls := make([]Call, len(steps))
 	bytes := 0
 	for i, st := range steps {
@@ -94,12 +95,14 @@ func (c *session) pipeline(ctx context.Context, steps ...step) error {
 	if bytes > maxPipelineBytes {
 		return c.runSequentially(ctx, steps)
 	}
+
 	text, all := c.store.engine.Join(calls)
 	rows, err := conn.q.QueryContext(ctx, text, all...)
 	if err != nil {
 		return fmt.Errorf("pipeline starting with %s: %w", steps[0].q, err)
 	}
 	defer func() { _ = rows.Close() }()
+
 	for i, st := range steps {
 		if i > 0 && !rows.NextResultSet() {
 			return fmt.Errorf("%s: %w", st.q, cmp.Or(rows.Err(), errors.New("missing result set")))
@@ -109,6 +112,7 @@ func (c *session) pipeline(ctx context.Context, steps ...step) error {
 			return fmt.Errorf("%s: %w", st.q, err)
 		}
 	}
+
 	// Read past the last result set to detect a trailing error.
 	if rows.NextResultSet() {
 		return fmt.Errorf("%s: more result sets than statements", steps[len(steps)-1].q)
@@ -156,6 +160,7 @@ func (st step) read(rows *sql.Rows) error {
 			return err
 		}
 	}
+
 	switch {
 	case rows.Err() != nil:
 		return rows.Err()
@@ -175,6 +180,7 @@ func (c *session) runSequentially(ctx context.Context, steps []step) error {
 			}
 			continue
 		}
+
 		n, err := c.exec(ctx, st.q, st.args...)
 		if err == nil {
 			err = st.changed(n)

@@ -38,10 +38,12 @@ func (c poolConn) Exec(ctx context.Context, q string, args []Arg) (int64, error)
 		err := (&session{store: c.store, conn: c}).one(ctx, statement(q), args, &n)
 		return n, err
 	}
+
 	st, err := c.statement(statement(q))
 	if err != nil {
 		return 0, err
 	}
+
 	res, err := c.q.ExecContext(ctx, st.text, st.bind(args)...)
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", q, err)
@@ -55,11 +57,13 @@ func (c poolConn) Query(ctx context.Context, q string, args []Arg, fn func(Row) 
 	if err != nil {
 		return err
 	}
+
 	rows, err := c.q.QueryContext(ctx, st.text, st.bind(args)...)
 	if err != nil {
 		return fmt.Errorf("%s: %w", q, err)
 	}
 	defer func() { _ = rows.Close() }()
+
 	for rows.Next() {
 		if err := fn(rows); err != nil {
 			return fmt.Errorf("%s: %w", q, err)
@@ -106,6 +110,7 @@ func (s pool) Read(ctx context.Context, op string, fn func(Conn) error) error {
 		s.discardIfUnavailable(conn, err)
 		return err
 	}
+
 	err := run()
 	if err != nil && ctx.Err() == nil && (s.broken(err) || s.engine.Errors.Retryable(err)) {
 		err = run()
@@ -127,6 +132,7 @@ func (s *Store) autocommit(ctx context.Context, op string, prepare, apply func(c
 			return false, err
 		}
 		defer func() { _ = conn.Close() }()
+
 		c := &session{store: s, conn: poolConn{s, conn}}
 		if err := prepare(c); err != nil {
 			return false, err
@@ -134,6 +140,7 @@ func (s *Store) autocommit(ctx context.Context, op string, prepare, apply func(c
 		if err := ctx.Err(); err != nil {
 			return false, err
 		}
+
 		err = apply(c)
 		s.discardIfUnavailable(conn, err)
 		return err != nil && s.mayHaveCommitted(err), err
@@ -174,6 +181,7 @@ func (s *Store) transact(ctx context.Context, fn TxFunc) (unknown bool, err erro
 	if err != nil {
 		return false, err
 	}
+
 	ended := false
 	defer func() {
 		// Discard the connection if its transaction may still be open, for example after a panic.
@@ -183,10 +191,12 @@ func (s *Store) transact(ctx context.Context, fn TxFunc) (unknown bool, err erro
 		}
 		_ = conn.Close()
 	}()
+
 	tx, err := s.engine.Begin(ctx, conn)
 	if err != nil {
 		return false, err
 	}
+
 	keep, err := fn(poolConn{s, tx})
 	if err == nil {
 		err = ctx.Err()
@@ -198,12 +208,14 @@ func (s *Store) transact(ctx context.Context, fn TxFunc) (unknown bool, err erro
 		s.discardIfUnavailable(conn, err)
 		return false, err
 	}
+
 	if err := tx.Commit(ctx); err != nil {
 		cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 		defer cancel()
 		_ = tx.Rollback(cleanupCtx)
 		return !s.engine.Errors.RolledBack(err), err
 	}
+
 	ended = true
 	return false, nil
 }

@@ -29,6 +29,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 		if out.Now, err = c.now(ctx); err != nil {
 			return err
 		}
+
 		passed := map[int64]time.Time{} // where the search of each priority ended
 		add := func(negPriority int64, before time.Time) error {
 			f, err := c.firstReady(ctx, p.QueueID, negPriority, before)
@@ -36,6 +37,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 			out.Priorities = append(out.Priorities, f)
 			return err
 		}
+
 		for _, part := range segments(p.Below) {
 			if part.negPriority < -math.MaxInt32 {
 				continue // no cursor in p.Below covers these priorities; the next loop checks them
@@ -44,6 +46,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 				return err
 			}
 		}
+
 		from := int64(-math.MaxInt32)
 		others := 0
 		for others < core.MaxProbedPriorities {
@@ -55,12 +58,14 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 				return nil
 			}
 			from = negPriority + 1
+
 			if _, hasCursor := passed[negPriority]; !hasCursor {
 				if err := add(negPriority, latest); err != nil {
 					return err
 				}
 				others++
 			}
+
 			end, err := c.nextLeaseEnd(ctx, p.QueueID, negPriority, passed[negPriority], out.Now)
 			if err != nil {
 				return err
@@ -72,6 +77,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 	if err != nil {
 		return storage.ProbeReadyResult{}, err
 	}
+
 	storage.SortFirstReady(out.Priorities)
 	return out, nil
 }

@@ -86,12 +86,14 @@ func (c *session) promote(ctx context.Context, keys lockedKeys) (incomplete bool
 	if err != nil {
 		return false, err
 	}
+
 	var replacing []int64
 	for _, k := range states {
 		if k.replacing {
 			replacing = append(replacing, k.id)
 		}
 	}
+
 	if len(replacing) > 0 {
 		if err := c.resumeReplacing(ctx, replacing); err != nil {
 			return false, err
@@ -100,6 +102,7 @@ func (c *session) promote(ctx context.Context, keys lockedKeys) (incomplete bool
 			return false, err
 		}
 	}
+
 	return c.updateHeads(ctx, states)
 }
 
@@ -109,6 +112,7 @@ func (c *session) unpark(ctx context.Context, messages []requeued, now time.Time
 	if len(messages) == 0 {
 		return nil
 	}
+
 	ids := core.Map(messages, func(m requeued) int64 { return m.id })
 	err := c.execExpect(ctx, qKeyPromote, len(ids), c.ids(ids), arg("now", c.store.engine.Values.Time(now)))
 	if err != nil && c.store.runner.Duplicate(err) {
@@ -117,6 +121,7 @@ func (c *session) unpark(ctx context.Context, messages []requeued, now time.Time
 	if err != nil {
 		return err
 	}
+
 	for _, m := range messages {
 		if !m.group.Valid {
 			c.ready = core.Union(c.ready, m.queueID)
@@ -156,14 +161,17 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (incomplet
 			}
 		}
 	}
+
 	locked, now, err := c.tryLockMessages(ctx, rows)
 	if err != nil {
 		return false, err
 	}
+
 	for _, k := range states {
 		if !k.needsPromotion() {
 			continue
 		}
+
 		next, ok := locked[k.parked.Int64]
 		if k.head.Valid {
 			head, headLocked := locked[k.head.Int64]
@@ -175,20 +183,24 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (incomplet
 			if !canPark || nextStoppedWaiting {
 				continue
 			}
+
 			// Make the current head unclaimable even if the older message that should replace it
 			// could not be locked. Otherwise the two could be delivered out of order (O5).
 			park = append(park, k.head.Int64)
 			c.noteMember(k.queueID, head.ties)
 			incomplete = incomplete || !ok
 		}
+
 		if !ok || next.waitsFor != waitsForKey {
 			continue
 		}
 		heads = append(heads, requeued{ties: next.ties, queueID: k.queueID, id: k.parked.Int64})
 	}
+
 	if err := c.postpone(ctx, states, heads, locked); err != nil {
 		return false, err
 	}
+
 	if len(unblock) > 0 {
 		if err := c.execExpect(ctx, qKeyUnblock, len(unblock), c.ids(unblock)); err != nil {
 			return false, err
@@ -199,6 +211,7 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (incomplet
 			return false, err
 		}
 	}
+
 	return incomplete, c.unpark(ctx, heads, now)
 }
 
@@ -212,6 +225,7 @@ func (c *session) postpone(ctx context.Context, states []keyState, heads []reque
 	if len(states) == 0 {
 		return nil
 	}
+
 	now, err := c.now(ctx)
 	if err != nil {
 		return err
@@ -231,6 +245,7 @@ func (c *session) tryLockMessages(ctx context.Context, ids []int64) (locked map[
 	if len(ids) == 0 {
 		return locked, now, nil
 	}
+
 	err = c.each(ctx, qKeyHeads, args(c.ids(ids)), func(rows Row) error {
 		var (
 			id int64
@@ -261,6 +276,7 @@ func (c *session) blockKeys(ctx context.Context, heads []deadHead) error {
 	if len(heads) == 0 {
 		return nil
 	}
+
 	var blocking [][]any
 	rows := make([][]any, len(heads))
 	for i, d := range heads {
@@ -278,6 +294,7 @@ func (c *session) blockKeys(ctx context.Context, heads []deadHead) error {
 	if len(blocking) == 0 {
 		return nil
 	}
+
 	_, err = c.exec(ctx, qKeyBlock, c.list(blocking))
 	return err
 }

@@ -39,10 +39,12 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (out storage.B
 		b.lockRows = qBulkLockLive
 		b.deleteRows = qPurgePendingDelete
 	}
+
 	b.change = func(c *session, locked []lockedMessage, _ lockedKeys, out *storage.BulkResult) (err error) {
 		out.Changed, err = c.purge(ctx, b, locked)
 		return err
 	}
+
 	out, _, err = s.changeInBulk(ctx, b)
 	return out, err
 }
@@ -57,6 +59,7 @@ func (c *session) purge(ctx context.Context, b *bulk, locked []lockedMessage) ([
 	if len(locked) == 0 {
 		return nil, nil
 	}
+
 	for _, m := range locked {
 		if m.State == storage.StateDead {
 			c.batches.Forget(b.queueID, storage.DecodeFlow(m.ties.flow.String))
@@ -64,10 +67,12 @@ func (c *session) purge(ctx context.Context, b *bulk, locked []lockedMessage) ([
 			c.noteEnd(b.queueID, m.ties, storage.StateCancelled)
 		}
 	}
+
 	ids := messageIDs(seenMessages(locked))
 	if _, err := c.exec(ctx, qPurgeHistory, arg("queue_id", b.queueID), c.ids(ids)); err != nil {
 		return nil, err
 	}
+
 	n, err := c.exec(ctx, b.deleteRows, arg("queue_id", b.queueID), c.ids(ids))
 	if err == nil && int(n) != len(ids) {
 		err = fmt.Errorf("purge: locked %d messages but deleted %d", len(ids), n)
@@ -88,6 +93,7 @@ func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int64, rows 
 	if len(list) == 0 {
 		return rows, nil
 	}
+
 	locked, err := c.queryIDSet(ctx, qPurgeKeysLock, c.list(list))
 	if err != nil {
 		return nil, err
@@ -96,6 +102,7 @@ func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int64, rows 
 	if err != nil {
 		return nil, err
 	}
+
 	list = slices.DeleteFunc(list, func(k []any) bool { return !locked[k[2].(int64)] }) //nolint:forcetypeassert // Built above.
 	if len(list) > 0 {
 		if _, err := c.exec(ctx, qPurgeKeysDelete, c.list(list)); err != nil {

@@ -33,6 +33,7 @@ func scanQueue(rows Row) (storage.Queue, error) {
 		&first, &last, &q.Retry.Multiplier, &q.Retry.Jitter, &q.MaxInFlight, &q.MaxClaimsPerSecond,
 		&q.Ordering, &completed, &dead, &q.MaxMessages, &attempt,
 		&q.PerGroup.MaxInFlight, &q.PerGroup.MaxClaimsPerSecond, &overrides, &owners)
+
 	q.Owners = owners.String
 	q.GroupOverrides = storage.GroupOverrides(overrides.String)
 	q.CreateTime = q.CreateTime.UTC()
@@ -58,6 +59,7 @@ func settingsArgs(v Values, s storage.QueueSettings) []Arg {
 	if s.Owners != "" {
 		owners = []byte(s.Owners)
 	}
+
 	return args(
 		arg("paused", s.Paused),
 		arg("default_lease_us", us(s.DefaultLease)), arg("min_lease_us", us(s.MinLease)), arg("max_lease_us", us(s.MaxLease)),
@@ -110,6 +112,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		if err := c.one(ctx, qQueueCreateLock, nil, &lockID); err != nil {
 			return rollback, err
 		}
+
 		_, err := c.queueByName(ctx, name)
 		if err == nil {
 			return rollback, storage.ErrQueueExists
@@ -117,6 +120,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		if !errors.Is(err, storage.ErrQueueNotFound) {
 			return rollback, err
 		}
+
 		if maxQueues > 0 {
 			var n int
 			if err := c.one(ctx, qQueueCount, nil, &n); err != nil {
@@ -126,6 +130,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 				return rollback, storage.ErrQueueLimit
 			}
 		}
+
 		id := arg("queue_id", core.NewQueueID())
 		_, err = c.exec(ctx, qQueueInsert, append(settingsArgs(s.engine.Values, settings), id, arg("name", s.engine.Values.Name(name)))...)
 		if s.runner.Duplicate(err) {
@@ -134,12 +139,14 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		if err != nil {
 			return rollback, err
 		}
+
 		if _, err := c.exec(ctx, qGuardAdd, id, arg("name", s.engine.Values.Name(name))); err != nil {
 			return rollback, err
 		}
 		if q, err = c.queueByName(ctx, name); err != nil {
 			return rollback, err
 		}
+
 		if err := c.retryCreated(ctx, name); err != nil {
 			return rollback, err
 		}
@@ -148,6 +155,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 	if err != nil {
 		return storage.Queue{}, err
 	}
+
 	s.incomingCursor.rescan()
 	return q, nil
 }
@@ -198,9 +206,11 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 		if version != 0 && version != q.Version {
 			return false, storage.ErrVersionMismatch
 		}
+
 		if err := c.changeKeys(ctx, &q, &settings); err != nil {
 			return false, err
 		}
+
 		n, err := c.exec(ctx, qQueueUpdate, append(args(arg("queue_id", q.ID)), settingsArgs(s.engine.Values, settings)...)...)
 		return n > 0, err
 	})
@@ -227,12 +237,14 @@ func (s *Store) changeQueue(ctx context.Context, op, name string, fn func(c *ses
 		if err != nil {
 			return rollback, err
 		}
+
 		if _, _, err := c.lockLimit(ctx, current.ID); err != nil {
 			return rollback, err
 		}
 		if q, err = c.lockQueue(ctx, name); err != nil {
 			return rollback, err
 		}
+
 		changed, err := fn(c, q)
 		if err != nil {
 			return rollback, err
@@ -240,6 +252,7 @@ func (s *Store) changeQueue(ctx context.Context, op, name string, fn func(c *ses
 		if !changed {
 			return rollback, nil
 		}
+
 		if q, err = c.queueByID(ctx, q.ID); err != nil {
 			return rollback, err
 		}

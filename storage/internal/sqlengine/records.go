@@ -37,6 +37,7 @@ func (s *Store) PutRecord(ctx context.Context, p storage.PutRecordParams) error 
 		q = qRecordUpdate
 		params = append(params, expected)
 	}
+
 	return s.write(ctx, "put record", func(c *session) (txAction, error) {
 		n, err := c.exec(ctx, q, params...)
 		unmatched := err == nil && n == 0
@@ -98,6 +99,7 @@ func (s *Store) RecordVersions(ctx context.Context, kind string, since time.Time
 	if since.IsZero() {
 		since = time.Unix(0, 0) // the zero time would be bound as NULL
 	}
+
 	versions := map[string]int64{}
 	v := s.engine.Values
 	return versions, s.read(ctx, "read record versions", func(c *session) error {

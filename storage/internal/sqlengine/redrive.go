@@ -23,15 +23,17 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	if err != nil {
 		return storage.BulkResult{}, err
 	}
+
 	b := &bulk{op: "redrive", queueID: p.QueueID, seen: seen, lockRows: qBulkLockDead, deadKeys: names}
 	b.change = func(c *session, locked []lockedMessage, keys lockedKeys, out *storage.BulkResult) error {
 		awaited, err := c.readAwaited(ctx, p.QueueID, locked)
 		if err != nil {
 			return err
 		}
-		// A message that was not dead when its key was read cannot be moved without that key's lock.
-		// One that was replaced must not follow its newer version (DB4), and a cancelled batch would
-		// never release a callback (F7).
+
+		// Leave out three kinds of message. One that was not dead when the keys were read cannot be
+		// moved without the lock of its key. One that was replaced must not follow its newer
+		// version (DB4). A callback of a cancelled batch would never be released (F7).
 		locked = slices.DeleteFunc(locked, func(m lockedMessage) bool {
 			_, known := names[m.Ref.Position]
 			flow := storage.DecodeFlow(m.ties.flow.String)
@@ -43,9 +45,11 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 		if len(locked) == 0 {
 			return nil
 		}
+
 		out.Changed = core.Refs(seenMessages(locked))
 		return c.redrive(ctx, &p, locked, keys, out.Now)
 	}
+
 	out, unpromoted, err := s.changeInBulk(ctx, b)
 	out.Ready = len(out.Changed) > 0
 	if err != nil {
@@ -54,6 +58,7 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	if len(unpromoted) == 0 {
 		return out, nil
 	}
+
 	core.RetryPromotion(ctx, s.log, func() (locked bool, err error) {
 		_, err = s.change(ctx, "redrive: promote", TxShort, func(c *session) (txAction, error) {
 			keys, err := c.lockKeyIDs(ctx, unpromoted, waitLocked)
@@ -75,6 +80,7 @@ func (c *session) readAwaited(ctx context.Context, queueID int64, locked []locke
 			keys = append(keys, core.Key{QueueID: queueID, Name: name})
 		}
 	}
+
 	records := batchRecords{}
 	if len(keys) == 0 {
 		return records, nil
@@ -94,6 +100,7 @@ func (c *session) redrive(ctx context.Context, p *storage.RedriveParams, locked 
 		id := core.IDOf(m.Ref.Position)
 		flow := storage.DecodeFlow(m.ties.flow.String).Revived()
 		c.batches.Revive(p.QueueID, flow)
+
 		waitsFor := waitsForNothing
 		switch {
 		case flow.Waits():
@@ -105,15 +112,18 @@ func (c *session) redrive(ctx context.Context, p *storage.RedriveParams, locked 
 			m.ties.waitsFor = waitsForSlot // a dead member has no slot to give up
 			unparked = append(unparked, requeued{ties: m.ties, queueID: p.QueueID, id: id})
 		}
+
 		after := (p.Delay + time.Duration(i)*p.Step).Microseconds()
 		moved = append(moved, []any{id, after, keys.byName[core.Key{QueueID: p.QueueID, Name: m.OrderingKey}], waitsFor})
 		deleted = append(deleted, id)
 	}
+
 	v := c.store.engine.Values
 	copied, err := c.exec(ctx, qRedriveCopy, c.list(moved), arg("now", v.Time(now)), arg("max_attempts", p.MaxAttempts))
 	if err != nil {
 		return err
 	}
+
 	removed, err := c.exec(ctx, qDeadDelete, arg("queue_id", p.QueueID), c.ids(deleted))
 	if err == nil && (copied != removed || int(copied) != len(moved)) {
 		err = fmt.Errorf("redrive: locked %d messages but copied %d and deleted %d", len(moved), copied, removed)

@@ -27,6 +27,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 	if mode.WaitForRow {
 		lock = qLeaseLock
 	}
+
 	results := make([]storage.Renewed, len(items))
 	var now time.Time
 	err := s.write(ctx, "renew", func(c *session) (txAction, error) {
@@ -40,6 +41,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			now, err = c.now(ctx)
 			return rollback, err
 		}
+
 		renewals := make([][]any, len(locked))
 		leases := make([][]any, len(locked))
 		before := make(map[int]time.Time, len(locked))
@@ -54,6 +56,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			}
 			leases[n] = []any{l.item, core.IDOf(it.Ref.Position)}
 		}
+
 		var n int64
 		// Checkpoints can make the list too long for one statement.
 		for fit := rowsPerList(renewals); fit < len(renewals); fit = rowsPerList(renewals) {
@@ -64,6 +67,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			n += part
 			renewals = renewals[fit:]
 		}
+
 		var last int64
 		err = c.pipeline(ctx, execStep(renew, &last, c.list(renewals)), queryStep(qRenewed, args(c.list(leases)), func(rows Row) error {
 			var (
@@ -75,6 +79,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			if err := rows.Scan(&now, &k, &end, &cancelRequested, &claimed); err != nil {
 				return err
 			}
+
 			now = now.UTC()
 			end = end.UTC()
 			results[k] = core.Renewed(&items[k], claimed.Time, end, cancelRequested)

@@ -55,11 +55,13 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 	if len(last) == 0 {
 		return nil
 	}
+
 	keyIDs := slices.Sorted(maps.Keys(last))
 	versions := core.Map(keyIDs, func(id int64) *version {
 		m := &b.messages[last[id]]
 		return &version{keyID: id, key: m.OrderingKey, ref: b.Items[last[id]].Ref, flow: m.Flow()}
 	})
+
 	if err := b.replaceRefused(ctx, versions, last); err != nil {
 		return err
 	}
@@ -70,6 +72,7 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 	if !found {
 		return nil
 	}
+
 	var (
 		places [][]any
 		admit  []*version
@@ -83,6 +86,7 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 		item.ReadyTime = r.ReadyTime.UTC()
 		item.Replaced = len(v.old)
 		set = append(set, []any{id, r.Flow.Encode(), jsonTime(r.ReadyTime)})
+
 		if r.KeepsPlace {
 			places = append(places, []any{id, jsonTime(r.ReadyTime)})
 		}
@@ -90,15 +94,18 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 			admit = append(admit, v)
 		}
 	}
+
 	if err := b.session.pipeline(ctx, b.session.writeSteps(qReplaceSet, set)...); err != nil {
 		return err
 	}
+
 	if _, err := b.session.promote(ctx, lockedKeys{ids: keyIDs}); err != nil {
 		return err
 	}
 	if len(places) == 0 {
 		return nil
 	}
+
 	if _, err := b.session.exec(ctx, qReplacePlace, b.session.list(places)); err != nil {
 		return err
 	}
@@ -113,6 +120,7 @@ func (c *session) takeSlots(ctx context.Context, versions []*version) error {
 	for i, v := range versions {
 		steps[i] = execStep(qReplaceAdmit, &taken[i], arg("id", core.IDOf(v.ref.Position)))
 	}
+
 	err := c.pipelineAll(ctx, steps)
 	for i, v := range versions {
 		c.groups[core.Key{QueueID: v.ref.QueueID, Name: storage.GroupPrefix + v.slot.String}] -= taken[i]
@@ -130,6 +138,7 @@ func (b *batch) replaceRefused(ctx context.Context, versions []*version, last ma
 	for i := range b.rows {
 		handled[b.rows[i].id] = true
 	}
+
 	err := c.pipelineAll(ctx, core.Map(versions, func(v *version) step {
 		seq := int64(math.MaxInt64)
 		if b.rows != nil {
@@ -156,6 +165,7 @@ func (b *batch) replaceRefused(ctx context.Context, versions []*version, last ma
 	if len(marked) == 0 {
 		return nil
 	}
+
 	c.retriedIncoming = true
 	_, err = c.exec(ctx, qReplaceRefused, c.list(marked))
 	return err
@@ -182,18 +192,21 @@ func (c *session) supersede(ctx context.Context, versions []*version, now time.T
 	if len(live)+len(dead) == 0 {
 		return false, nil
 	}
+
 	if err := c.supersedeLive(ctx, live, now); err != nil {
 		return false, err
 	}
 	if err := c.supersedeDead(ctx, dead, now); err != nil {
 		return false, err
 	}
+
 	var later [][]any
 	for _, v := range versions {
 		if v.left > 0 {
 			c.wake = core.Earlier(c.wake, now)
 			c.moreReplaced = c.moreReplaced || len(v.old) >= core.MaxReplaced-1
-			// The version may finish first, so the key keeps its reference.
+			// The new version may finish before the remaining messages are replaced, so store its
+			// reference in the key's row.
 			left := storage.Flow{ReplacedBy: v.ref}
 			later = append(later, []any{v.keyID, left.Encode(), flag(true)})
 		}
@@ -221,6 +234,7 @@ func (c *session) supersedeLive(ctx context.Context, found map[int64]*version, n
 	if len(found) == 0 {
 		return nil
 	}
+
 	var (
 		set, running [][]any
 		moves        []deadMove
@@ -236,6 +250,7 @@ func (c *session) supersedeLive(ctx context.Context, found map[int64]*version, n
 		if err := rows.Scan(t.after(&id, &state, &visible, &stage, &m.CreateTime, &m.ReadyTime, &m.Delivered)...); err != nil {
 			return err
 		}
+
 		v := found[id]
 		v.left--
 		m.Flow = storage.DecodeFlow(t.flow.String)
@@ -243,17 +258,20 @@ func (c *session) supersedeLive(ctx context.Context, found map[int64]*version, n
 		if !replaceable {
 			return nil
 		}
+
 		t.flow = sql.NullString{String: core.Superseded(m.Flow, v.ref).Encode(), Valid: true}
 		set = append(set, []any{id, t.flow.String, jsonTime(m.ReadyTime)})
 		if state != storage.StatePending {
 			running = append(running, []any{id})
 			return nil
 		}
+
 		m.Ready = stage == stageReady || t.waitsFor == waitsForSlot
 		v.old = append(v.old, m)
 		if t.waitsFor == waitsForNothing {
 			v.slot = t.group
 		}
+
 		ref := storage.Ref{QueueID: v.ref.QueueID, Position: core.PositionOf(id, true)}
 		moves = append(moves, deadMove{ref: ref, ties: t, state: storage.StateCancelled})
 		return nil
@@ -261,6 +279,7 @@ func (c *session) supersedeLive(ctx context.Context, found map[int64]*version, n
 	if err != nil {
 		return err
 	}
+
 	if err := c.pipeline(ctx, slices.Concat(c.writeSteps(qReplaceSet, set), c.writeSteps(qReplaceRunning, running))...); err != nil {
 		return err
 	}
@@ -272,6 +291,7 @@ func (c *session) supersedeDead(ctx context.Context, found map[int64]*version, n
 	if len(found) == 0 {
 		return nil
 	}
+
 	var cancelled [][]any
 	err := c.each(ctx, qReplaceLockDead, args(c.ids(slices.Sorted(maps.Keys(found)))), func(rows Row) error {
 		var (
@@ -281,6 +301,7 @@ func (c *session) supersedeDead(ctx context.Context, found map[int64]*version, n
 		if err := rows.Scan(&id, &text); err != nil {
 			return err
 		}
+
 		v := found[id]
 		v.left--
 		flow := core.Superseded(storage.DecodeFlow(text), v.ref)
@@ -290,6 +311,7 @@ func (c *session) supersedeDead(ctx context.Context, found map[int64]*version, n
 	if err != nil {
 		return err
 	}
+
 	return c.pipeline(ctx, c.writeSteps(qReplaceDead, cancelled, arg("now", c.store.engine.Values.Time(now)))...)
 }
 
@@ -312,6 +334,7 @@ func (c *session) resumeReplacing(ctx context.Context, keyIDs []int64) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = c.supersede(ctx, versions, now)
 	return err
 }

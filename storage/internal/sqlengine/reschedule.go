@@ -18,12 +18,14 @@ func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (sto
 		if delayed {
 			ready = p.ReadyTime
 		}
+
 		out.Changed = core.Refs(seenMessages(locked))
 		ids := messageIDs(seenMessages(locked))
 		err := c.execExpect(ctx, qReschedule, len(ids), c.ids(ids), arg("ready_time", s.engine.Values.Time(ready)), arg("delayed", delayed))
 		if err != nil {
 			return err
 		}
+
 		var moved []requeued
 		for i, m := range locked {
 			if m.ties.waitsFor < waitsForKey {
@@ -32,6 +34,7 @@ func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (sto
 		}
 		return c.awaitSlots(ctx, moved...)
 	}
+
 	out, _, err := s.changeInBulk(ctx, b)
 	out.Ready = len(out.Changed) > 0
 	return out, err

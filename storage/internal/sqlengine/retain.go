@@ -124,8 +124,10 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 	if s.limits.Pause > 0 {
 		_ = retry.Sleep(ctx, s.limits.Pause) // if ctx is cancelled, the transaction returns the error
 	}
+
 	_, err = s.change(ctx, "retain", TxBulk, func(c *session) (txAction, error) {
 		out = core.DeletedBatch{}
+		// Only the replica that obtains this lock deletes rows.
 		locked, err := c.queryIDs(ctx, qRetainLock)
 		if err != nil {
 			return rollback, err
@@ -133,6 +135,7 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 		if len(locked) == 0 {
 			return rollback, nil
 		}
+
 		q, now, err := c.readRetention(ctx, queueID)
 		period, forever := k.period(q)
 		if err != nil {
@@ -141,6 +144,7 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 		if forever {
 			return rollback, nil
 		}
+
 		rows, err := c.lockExpired(ctx, queueID, k, from, now.Add(-period), limit)
 		if err != nil {
 			return rollback, err
@@ -148,10 +152,12 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 		if len(rows) == 0 {
 			return rollback, nil
 		}
+
 		n := core.Fit(rows, limit, retainBytes, func(o *expiredRow) int64 { return o.bytes })
 		out.More = n == limit || n < len(rows)
 		out.Last = rows[n-1].time
 		rows = rows[:n]
+
 		if k.keys != "" {
 			rows, err = c.freeKeys(ctx, k, rows)
 		}
@@ -167,6 +173,7 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 		if len(rows) == 0 {
 			return rollback, nil
 		}
+
 		deleted, err := c.exec(ctx, k.remove, c.expiredList(rows))
 		out.Rows = int(deleted)
 		return txAction(deleted > 0), err
@@ -214,6 +221,7 @@ func (c *session) freeKeys(ctx context.Context, k retentionRule, rows []expiredR
 	if len(hasKey) == 0 {
 		return rows, nil
 	}
+
 	ids := make([]int64, 0, len(hasKey))
 	for _, o := range rows {
 		if hasKey[o.id] {
@@ -224,6 +232,7 @@ func (c *session) freeKeys(ctx context.Context, k retentionRule, rows []expiredR
 	if err != nil {
 		return nil, err
 	}
+
 	ids = ids[:0]
 	var deletable []expiredRow
 	for _, o := range rows {
@@ -235,6 +244,7 @@ func (c *session) freeKeys(ctx context.Context, k retentionRule, rows []expiredR
 		}
 		deletable = append(deletable, o)
 	}
+
 	if len(ids) > 0 {
 		_, err = c.exec(ctx, k.free, c.ids(ids))
 	}

@@ -28,6 +28,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 				return rollback, err
 			}
 		}
+
 		// After a restore or failover, a different message can have the row id that p.Ref names
 		// (I4). In that case this read fails, because the create time differs, and the revocation
 		// is rolled back.
@@ -35,6 +36,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 		if out.Message, err = c.message(ctx, p.Ref, false); err != nil {
 			return rollback, err
 		}
+
 		if out.Now.IsZero() {
 			out.Now, err = c.now(ctx)
 		}
@@ -43,6 +45,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 	if err != nil {
 		return storage.RevokeResult{}, err
 	}
+
 	out.Ready = out.Ready || len(ready) > 0
 	if out.Message.Blocked && out.Message.InGroup() {
 		// The group may have admitted the message again. The revocation has committed either way.
@@ -73,6 +76,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	if err != nil {
 		return rollback, err
 	}
+
 	if !utc(claimed).Equal(p.ClaimTime) {
 		out.WorkerID = ""
 		return rollback, nil
@@ -80,11 +84,13 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	if !keys.has(t.key) {
 		return rollback, ErrConflict
 	}
+
 	out.Revoked = true
 	out.Now = now.UTC()
 	attempt.Replaced = t.replaced
 	outcome, reason := core.DecideRevoke(p.Refund, attempt)
 	end := deadMove{ref: p.Ref, ties: t, state: core.StateAfter(outcome), reason: reason, action: storage.ActionRevoke, refund: p.Refund}
+
 	clock := arg("now", c.store.engine.Values.Time(out.Now))
 	var available any
 	if outcome == storage.OutcomeReleased {
@@ -103,6 +109,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	if err != nil {
 		return rollback, err
 	}
+
 	history := [][]any{{
 		core.IDOf(p.Ref.Position), c.store.engine.Values.TokenText(token), p.Ref.QueueID, available,
 		storage.ActionRevoke, outcome, end.reason,
@@ -110,6 +117,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	if err := c.execExpect(ctx, qSettleHistory, 1, c.list(history), clock); err != nil {
 		return rollback, err
 	}
+
 	_, err = c.promote(ctx, keys)
 	out.Ready = outcome == storage.OutcomeReleased
 	return commit, err

@@ -59,6 +59,7 @@ func (c *session) sampleParked(ctx context.Context, p storage.SampleParams, out 
 		out.Callbacks = append(out.Callbacks, storage.SampledCallback{Ref: ref(m), Batch: storage.DecodeFlow(flow).AfterBatch})
 		return err
 	}
+
 	var deferred []core.Member
 	queue := arg("queue_id", p.QueueID)
 	err := c.pipeline(ctx,
@@ -75,6 +76,7 @@ func (c *session) sampleParked(ctx context.Context, p storage.SampleParams, out 
 	if len(out.Callbacks) == 0 {
 		return nil
 	}
+
 	records := batchRecords{}
 	err = c.pipeline(ctx, records.readStep(c, qBatchRead, core.AwaitedBatches(out.Callbacks)...))
 	core.MarkHeld(out.Callbacks, records)

@@ -38,16 +38,19 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 	if mode.KeyTimeout <= 0 || !core.Keyed(items[0].Ref) {
 		return s.settleOnce(ctx, items, mode.WaitForRow, waitLocked)
 	}
+
 	out := storage.SettleResult{Items: make([]storage.Settled, len(items))}
 	pending := make([]int, len(items))
 	for i := range pending {
 		pending[i] = i
 	}
+
 	err := s.withKeyTimeout(ctx, min(mode.KeyTimeout, batchKeyTimeout), func(policy lockPolicy) error {
 		res, err := s.settleOnce(ctx, core.Map(pending, func(i int) storage.Settlement { return items[i] }), false, policy)
 		if err != nil {
 			return err
 		}
+
 		for k, i := range pending {
 			out.Items[i] = res.Items[k]
 		}
@@ -83,6 +86,7 @@ func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, wait
 		if err != nil {
 			return rollback, err
 		}
+
 		free := make([]int, 0, len(items))
 		for i := range items {
 			if keys.skipped[core.IDOf(items[i].Ref.Position)] {
@@ -95,6 +99,7 @@ func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, wait
 			out.Now, err = c.now(ctx)
 			return rollback, err
 		}
+
 		action, err := c.settle(ctx, items, free, keys, &out)
 		if err != nil {
 			return rollback, err
@@ -102,9 +107,11 @@ func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, wait
 		if action == rollback {
 			return rollback, nil
 		}
+
 		_, err = c.promote(ctx, keys)
 		return commit, err
 	})
+
 	out.Ready = ready
 	return out, err
 }

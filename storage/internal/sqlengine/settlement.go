@@ -57,6 +57,7 @@ func (c *session) settle(
 		return rollback, nil
 	}
 	out.Now = now
+
 	var all []decision
 	settled := make(map[int64]bool, len(found))
 	for _, f := range found {
@@ -81,12 +82,14 @@ func (c *session) settle(
 	if len(all) == 0 {
 		return rollback, nil
 	}
+
 	if err := c.schedule(ctx, items, all, now); err != nil {
 		return rollback, err
 	}
 	if err := c.apply(ctx, items, all, now); err != nil {
 		return rollback, err
 	}
+
 	var pending []requeued
 	for _, d := range all {
 		ref := items[d.item].Ref
@@ -95,6 +98,7 @@ func (c *session) settle(
 		} else {
 			pending = append(pending, requeued{ties: d.ties, queueID: ref.QueueID, id: core.IDOf(ref.Position)})
 		}
+
 		out.Items[d.item] = storage.Settled{
 			Status: storage.ItemApplied, Outcome: d.outcome, DeadReason: d.reason, SettleTime: now, AvailableTime: d.available,
 		}
@@ -110,6 +114,7 @@ func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement
 		it := &items[i]
 		rows[k] = []any{i, it.Ref.QueueID, core.IDOf(it.Ref.Position), c.store.engine.Values.TokenText(it.Token)}
 	}
+
 	var (
 		found []settleRow
 		now   time.Time
@@ -126,6 +131,7 @@ func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement
 		found = append(found, f)
 		return err
 	})
+
 	slices.SortFunc(found, func(a, b settleRow) int { return a.item - b.item })
 	return found, now, err
 }
@@ -139,6 +145,7 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 			queues = core.Union(queues, it.Ref.QueueID)
 		}
 	}
+
 	policies := make(map[int64]storage.RetryPolicy, len(queues))
 	if len(queues) > 0 {
 		err := c.each(ctx, qSettlePolicy, args(c.ids(queues)), func(rows Row) error {
@@ -157,6 +164,7 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 			return err
 		}
 	}
+
 	for i := range all {
 		d := &all[i]
 		it := &items[d.item]
@@ -189,6 +197,7 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 		if it.Error != "" && (it.Action == storage.ActionComplete || it.Action == storage.ActionRelease) {
 			errorTexts = append(errorTexts, []any{id, it.Ref.QueueID, token, it.Error, it.ReasonCode})
 		}
+
 		switch d.outcome {
 		case storage.OutcomeCompleted:
 			completed = append(completed, []any{id, it.Ref.QueueID, token, resultText(it.Result)})
@@ -208,18 +217,21 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 				id, it.Ref.QueueID, token, jsonTime(d.available), it.Action, nullText(it.Error), it.ReasonCode,
 			})
 		}
+
 		var available any
 		if !d.available.IsZero() {
 			available = jsonTime(d.available)
 		}
 		history = append(history, []any{id, token, it.Ref.QueueID, available, it.Action, d.outcome, d.reason})
 	}
+
 	var steps []step
 	for rows := errorTexts; len(rows) > 0; {
 		n := rowsPerList(rows)
 		steps = append(steps, expectStep(qSettleError, n, c.list(rows[:n:n])))
 		rows = rows[n:]
 	}
+
 	for _, part := range []struct {
 		q    statement
 		rows [][]any
@@ -230,9 +242,11 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 			rows = rows[n:]
 		}
 	}
+
 	if len(finished) > 0 {
 		steps = append(steps, expectStep(qMessageDelete, len(finished), c.ids(finished)))
 	}
+
 	if err := c.pipeline(ctx, steps...); err != nil {
 		return err
 	}

@@ -46,6 +46,7 @@ func (e *Engine) Render() (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	schema := cmp.Or(e.Schema, sqlfile.DefaultSchema)
 	rendered := make(map[string]string, len(statements))
 	for name, text := range statements {
@@ -60,6 +61,7 @@ func load(e *Engine) (map[statement]compiled, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	all := make(map[statement]compiled, len(rendered))
 	for name, text := range rendered {
 		c := compiled{source: text}
@@ -82,6 +84,7 @@ func Positional(text string) (string, func([]Arg) []any, error) {
 	if err != nil {
 		return "", nil, err
 	}
+
 	return text, func(args []Arg) []any {
 		values := make([]any, len(names))
 		for i, name := range names {

@@ -56,16 +56,19 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", e.Name, err)
 	}
+
 	o.Capabilities.Name = e.Name
 	o.Capabilities.ClockTick = time.Microsecond
 	o.Capabilities.RowLocks = true
 	o.Capabilities.OddKeyed = true
 	o.Capabilities.Connections = db.Stats().MaxOpenConnections
+
 	s := newStore(e, Limits{SweepRows: 200, MessageWait: core.MaxRowWait}, log)
 	s.runner = pool{s}
 	s.db = db
 	s.options = o
 	s.statements = statements
+
 	s.conns = core.NewAcquirer(core.Pool[*sql.Conn]{Get: db.Conn, Refused: e.Errors.ConnectionLimit, Size: func() (idle, busy int) {
 		stats := db.Stats()
 		return stats.Idle, stats.InUse
@@ -79,6 +82,7 @@ func newStore(e *Engine, limits Limits, log *slog.Logger) *Store {
 		incomingCursor: newTableCursor(), markedCursor: newTableCursor(),
 	}
 	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
+
 	// Brief row locks are common, so retry a settlement or renewal even if only one of its rows was
 	// locked (MinRetryRows: 1). On MariaDB, for example, a claim's index scan also locks the leased
 	// rows that it skips, and keeps those locks until it commits. The reason is that InnoDB
@@ -111,10 +115,12 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err := s.checkWritable(ctx); err != nil {
 		return err
 	}
+
 	if err := s.checkSchema(ctx); err != nil {
 		s.counters.due.Store(true) // a restore may be in progress, so recheck the id counters later
 		return err
 	}
+
 	return s.checkCounters(ctx)
 }
 
@@ -134,6 +140,7 @@ func (s *Store) query(ctx context.Context, text string) (rows [][]string, err er
 	if err != nil {
 		return nil, err
 	}
+
 	err = s.read(ctx, "check", func(c *session) (err error) {
 		rows, err = sqlrows.Text(ctx, c.querier(), text, bind(nil)...)
 		return err

@@ -51,6 +51,7 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		if res.Now, err = c.now(ctx); err != nil {
 			return err
 		}
+
 		now := arg("now", s.engine.Values.Time(res.Now))
 		refs := p.Refs[:min(len(p.Refs), max(p.Limit, 1))]
 		if len(refs) == 0 {
@@ -64,6 +65,7 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 	if err != nil {
 		return storage.SweepResult{}, err
 	}
+
 	pace := s.sweepPacer(ctx)
 	err = core.IsolateQueues("sweep", found, func(f sweepCandidate) int64 { return f.ref.QueueID }, func(found []sweepCandidate) error {
 		for _, withKeys := range []bool{false, true} {
@@ -93,18 +95,21 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 				return rollback, err
 			}
 		}
+
 		if ended, err = c.terminate(ctx, refs, false, keys); err != nil {
 			return rollback, err
 		}
 		if len(ended) == 0 {
 			return rollback, nil
 		}
+
 		_, err = c.promote(ctx, keys)
 		return commit, err
 	})
 	if err != nil {
 		return err
 	}
+
 	res.Ready = core.Union(res.Ready, ready...)
 	core.AddSwept(res, ended)
 	return nil
@@ -122,6 +127,7 @@ func (c *session) findDue(ctx context.Context, p storage.SweepParams, now Arg) (
 	if err != nil {
 		return nil, nil, err
 	}
+
 	return core.SweepTurn(p, found, func(cursors []storage.SweepCursor, limit int) (due []storage.SweepCursor, _ error) {
 		for _, after := range cursors {
 			page, err := c.sweepPage(ctx, after, limit, now)
@@ -143,6 +149,7 @@ func (c *session) sweepPage(ctx context.Context, after storage.SweepCursor, limi
 		arg("limit", int64(limit)),
 		now,
 	)
+
 	err = c.each(ctx, qSweepPage, list, func(rows Row) error {
 		var (
 			id    int64
@@ -166,6 +173,7 @@ func (c *session) sweepCandidates(ctx context.Context, refs []storage.Ref, now A
 		rows[i] = []any{core.IDOf(ref.Position), ref.QueueID}
 		wanted[storage.Ref{QueueID: ref.QueueID, Position: ref.Position}] = true
 	}
+
 	err = c.each(ctx, qSweepByID, args(c.list(rows), now), func(rows Row) error {
 		var (
 			f     sweepCandidate
@@ -182,6 +190,7 @@ func (c *session) sweepCandidates(ctx context.Context, refs []storage.Ref, now A
 		}
 		return err
 	})
+
 	slices.SortFunc(found, func(a, b sweepCandidate) int { return core.CompareRefs(a.ref, b.ref) })
 	return found, err
 }

@@ -34,6 +34,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	if p.SkipScan {
 		return out, nil
 	}
+
 	var idle, outdated, miscounted []int64
 	limit := max(p.Limit, 1)
 	err = s.read(ctx, "sweep keys", func(c *session) (err error) {
@@ -41,6 +42,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		idle = nil
 		outdated = nil
 		miscounted = nil
+
 		var page, keys, groupIDs []int64
 		err = c.each(ctx, qKeyPage, args(arg("after", p.After), arg("limit", limit)), func(rows Row) error {
 			var id int64
@@ -57,9 +59,11 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		if err != nil {
 			return err
 		}
+
 		if len(page) == limit {
 			out.Next = page[limit-1]
 		}
+
 		groups, err := c.planGroups(ctx, groupIDs, countUnlocked)
 		if err != nil {
 			return err
@@ -74,6 +78,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 				outdated = append(outdated, g.id)
 			}
 		}
+
 		states, err := c.readKeys(ctx, keys)
 		for _, k := range states {
 			switch {
@@ -88,12 +93,15 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	if err != nil {
 		return out, err
 	}
+
 	// Repair the outdated keys before deleting the unused ones, because an outdated key may be
 	// preventing its messages from being claimed.
 	if err := driver.repairScanned(ctx, outdated, trustCount, &out); err != nil {
 		return out, err
 	}
-	// A lock means that a member is changing. The next scan looks at its group again.
+
+	// ErrLocked means that another transaction is changing a member of a group. That is not a
+	// failure, because the next scan examines the group again.
 	err = driver.repairScanned(ctx, idle, trustCount, &out)
 	if err == nil || errors.Is(err, storage.ErrLocked) {
 		err = driver.repairScanned(ctx, miscounted, countLocked, &out)
@@ -119,6 +127,7 @@ func (s keyDriver) repairScanned(ctx context.Context, ids []int64, mode countMod
 		if err != nil {
 			return &storage.StepError{Step: "keys", Err: err}
 		}
+
 		out.Removed += removed
 		out.NextWake = core.Earlier(out.NextWake, wake)
 		out.Ready = core.Union(out.Ready, ready...)
@@ -133,12 +142,14 @@ func (c *session) splitKeys(ctx context.Context, ids []int64) (keys lockedKeys, 
 	if err != nil {
 		return keys, nil, err
 	}
+
 	for id, key := range names {
 		if storage.IsGroup(key.Name) {
 			groups = append(groups, id)
 			delete(names, id)
 		}
 	}
+
 	err = c.lockSorted(ctx, names, skipLocked, &keys)
 	return keys, groups, err
 }
@@ -152,6 +163,7 @@ func (c *session) repairKeys(ctx context.Context, ids []int64, mode countMode) (
 	if err != nil {
 		return 0, wake, err
 	}
+
 	if _, err := c.promote(ctx, keys); err != nil {
 		return 0, wake, err
 	}
@@ -159,6 +171,7 @@ func (c *session) repairKeys(ctx context.Context, ids []int64, mode countMode) (
 	if err != nil {
 		return 0, wake, err
 	}
+
 	if groupIDs, err = c.lockGroups(ctx, groupIDs); err != nil {
 		return 0, wake, err
 	}
@@ -166,9 +179,11 @@ func (c *session) repairKeys(ctx context.Context, ids []int64, mode countMode) (
 	if err != nil {
 		return 0, wake, err
 	}
+
 	if err := c.changeGroups(ctx, groups); err != nil {
 		return 0, wake, err
 	}
+
 	var idle [][]any
 	for _, g := range groups {
 		wake = core.Earlier(wake, g.plan.State.WakeTime)
@@ -181,5 +196,6 @@ func (c *session) repairKeys(ctx context.Context, ids []int64, mode countMode) (
 			idle = append(idle, []any{k.id})
 		}
 	}
+
 	return len(idle), wake, c.pipeline(ctx, c.writeSteps(qKeyDelete, idle)...)
 }

@@ -125,6 +125,7 @@ func (s *Store) advanceCursor(ctx context.Context, op string, b *tableCursor, q 
 	if !due {
 		return
 	}
+
 	var first int64
 	err := s.read(ctx, op+": advance cursor", func(c *session) error {
 		return c.one(ctx, q, args(arg("from", from)), &first)

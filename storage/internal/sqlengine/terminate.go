@@ -31,6 +31,7 @@ func (c *session) moveToDead(ctx context.Context, now time.Time, moves []deadMov
 	if len(moves) == 0 {
 		return nil
 	}
+
 	rows := make([][]any, len(moves))
 	ids := make([]int64, len(moves))
 	for i, b := range moves {
@@ -38,6 +39,7 @@ func (c *session) moveToDead(ctx context.Context, now time.Time, moves []deadMov
 		ids[i] = core.IDOf(b.ref.Position)
 		rows[i] = []any{ids[i], b.ref.QueueID, b.state, b.reason, b.action, flag(b.refund)}
 	}
+
 	return c.pipeline(
 		ctx, expectStep(qDeadCopy, len(rows), c.list(rows), arg("now", c.store.engine.Values.Time(now))), expectStep(qMessageDelete, len(ids), c.ids(ids)),
 	)
@@ -64,10 +66,12 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 	if len(refs) == 0 {
 		return nil, nil
 	}
+
 	rows := make([][]any, len(refs))
 	for i, ref := range refs {
 		rows[i] = []any{core.IDOf(ref.Position), ref.QueueID}
 	}
+
 	var (
 		ended   []storage.SweptMessage
 		moves   []deadMove
@@ -90,9 +94,11 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 		if !keys.has(t.key) {
 			return nil
 		}
+
 		if at.After(now) {
 			now = at
 		}
+
 		e.Ref.Position = core.PositionOf(id, t.keyed())
 		e.Ref.Created = created.UnixMicro()
 		e.LeaseExpired = before == storage.StateProcessing
@@ -101,11 +107,13 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 			e.DeadReason = storage.DeadReasonNone
 		}
 		ended = append(ended, e)
+
 		if e.Requeued {
 			c.noteMember(e.Ref.QueueID, t)
 			members = append(members, []any{id})
 			return nil
 		}
+
 		moves = append(moves, deadMove{ref: e.Ref, ties: t, state: after, reason: e.DeadReason})
 		if t.isHead() && after == storage.StateDead {
 			heads = append(heads, deadHead{keyID: t.key.Int64, ref: e.Ref})
@@ -118,6 +126,7 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 	if len(ended) == 0 {
 		return nil, nil
 	}
+
 	if err := c.pipeline(ctx, c.writeSteps(qSweepRequeue, members, arg("now", c.store.engine.Values.Time(now)))...); err != nil {
 		return nil, err
 	}

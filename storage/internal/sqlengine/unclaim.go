@@ -31,6 +31,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			refs = append(refs, h.Ref)
 		}
 	}
+
 	var res storage.UnclaimResult
 	_, err := s.change(ctx, "unclaim", TxShort, func(c *session) (_ txAction, err error) {
 		res = storage.UnclaimResult{}
@@ -40,6 +41,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 		if err != nil {
 			return rollback, err
 		}
+
 		var (
 			locked []requeued
 			rows   [][]any
@@ -48,11 +50,13 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			steps  = []step{clockStep(&res.Now)}
 			id     = args(arg("queue_id", p.QueueID), c.list([][]any{{s.engine.Values.TokenText(p.ClaimID)}}))
 		)
+
 		if p.ClaimID != (storage.ClaimID{}) {
 			steps = append(steps, queryStep(qClaimCallLock, id, func(rows Row) error {
 				return rows.Scan(s.engine.Values.ScanToken(new([16]byte)), &call.worker, &call.replayed, &call.held)
 			}))
 		}
+
 		if len(claims) > 0 {
 			steps = append(steps, queryStep(qUnclaimLock, args(c.list(c.claimsToLock(claims))), func(r Row) error {
 				var i int
@@ -64,12 +68,14 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 				return err
 			}))
 		}
+
 		if err := c.pipeline(ctx, steps...); err != nil {
 			return rollback, err
 		}
 		if call.replayed {
 			return rollback, nil
 		}
+
 		if len(locked) < len(claims) {
 			if err := c.refund(ctx, p, refs); err != nil {
 				return commit, err
@@ -78,6 +84,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 				return commit, nil
 			}
 		}
+
 		steps = []step{execStep(qUnclaim, &n, c.list(rows))}
 		if p.ClaimID != (storage.ClaimID{}) && len(locked) > 0 {
 			steps = append(steps, execStep(qClaimCallDrop, new(int64), id...))
@@ -86,6 +93,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			return rollback, err
 		}
 		res.Unclaimed = int(n)
+
 		if err := c.afterUnclaim(ctx, locked, keys, res.Now); err != nil {
 			return rollback, err
 		}
@@ -116,6 +124,7 @@ func (c *session) afterUnclaim(ctx context.Context, unclaimed []requeued, keys l
 			pending = append(pending, m)
 		}
 	}
+
 	if err := c.moveToDead(ctx, now, moves); err != nil {
 		return err
 	}
@@ -137,6 +146,7 @@ func (c *session) refund(ctx context.Context, p storage.UnclaimParams, refs []st
 			return err
 		}
 	}
+
 	rows := make([][]any, len(refs))
 	for i, ref := range refs {
 		rows[i] = []any{i, ref.QueueID, core.IDOf(ref.Position)}
@@ -145,6 +155,7 @@ func (c *session) refund(ctx context.Context, p storage.UnclaimParams, refs []st
 	if err != nil {
 		return err
 	}
+
 	writes := make([]step, 0, len(live)+len(dead))
 	for id, history := range live {
 		writes = append(writes, expectStep(qRefundLive, 1, c.jsonArg("history", history), arg("id", id)))

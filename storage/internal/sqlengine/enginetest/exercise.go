@@ -268,6 +268,7 @@ func (x *exercise) begin(ctx context.Context, q storage.Queue, name string, c st
 	if !x.check(err) {
 		return func(bool) {}
 	}
+
 	s := texts.Statements[slices.IndexFunc(texts.Statements, func(s storage.TransactionStatement) bool { return s.Name == name })]
 	args := make([]any, len(s.Parameters))
 	if name == storage.TransactionEnqueue {
@@ -276,6 +277,7 @@ func (x *exercise) begin(ctx context.Context, q storage.Queue, name string, c st
 		args[0] = wireid.Message(c.Message.Ref)
 		args[1] = wireid.Token(c.Token)
 	}
+
 	x.record("client/" + name)
 	if name == storage.TransactionOutcome {
 		// A settlement that matches no claim is no error, but it leaves no outcome.
@@ -283,6 +285,7 @@ func (x *exercise) begin(ctx context.Context, q storage.Queue, name string, c st
 	} else {
 		x.do(tx.ExecContext(ctx, s.SQL, args...))
 	}
+
 	return func(commit bool) {
 		finish := tx.Rollback
 		if commit {
