@@ -55,7 +55,10 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	i := c.hosts.first.Load()
 	for range n {
 		conn, err := c.login(ctx, *connectors[i])
-		if err == nil || errors.Is(ctx.Err(), context.Canceled) {
+		if err == nil {
+			return conn, nil
+		}
+		if errors.Is(ctx.Err(), context.Canceled) {
 			return conn, err
 		}
 		failures = errors.Join(failures, err)

@@ -91,7 +91,8 @@ func insertArgs(st sqlengine.Statement, rows []sqlengine.MessageRow) ([]any, err
 func queryIDs(ctx context.Context, q sqlengine.Querier, args []any) (ids []int64, err error) {
 	defer func() {
 		if errorNumber(err) == nullViolation {
-			ids, err = nil, storage.ErrQueueNotFound
+			ids = nil
+			err = storage.ErrQueueNotFound
 		}
 	}()
 	found, err := q.QueryContext(ctx, procedure, args...)

@@ -104,8 +104,11 @@ func (t *transaction) Rollback(ctx context.Context) error {
 // checkWritable implements sqlengine.Engine.CheckWritable.
 func checkWritable(ctx context.Context, q sqlengine.Querier) error {
 	var updateability string
-	if err := queryRow(ctx, q, checkSQL("writable"), &updateability); err != nil || updateability != "READ_ONLY" {
+	if err := queryRow(ctx, q, checkSQL("writable"), &updateability); err != nil {
 		return err
+	}
+	if updateability != "READ_ONLY" {
+		return nil
 	}
 	return core.ReadOnly(errors.New("the database is a secondary replica or is set to READ_ONLY"))
 }

@@ -112,8 +112,9 @@ func parseURL(raw string) (target, error) {
 		return target{}, fmt.Errorf("mssql: the driver rejected the URL; check the port and these parameters: %s", strings.Join(parameters[1:], ", "))
 	}
 	unchecked := config.TLSConfig == nil || config.TLSConfig.InsecureSkipVerify
-	if (unchecked && (config.Parameters[msdsn.Certificate] != "" || config.Parameters[msdsn.HostNameInCertificate] != "")) ||
-		(config.TLSConfig == nil && config.Parameters[msdsn.ServerCertificate] != "") {
+	needsVerification := config.Parameters[msdsn.Certificate] != "" || config.Parameters[msdsn.HostNameInCertificate] != ""
+	needsTLS := config.Parameters[msdsn.ServerCertificate] != ""
+	if (unchecked && needsVerification) || (config.TLSConfig == nil && needsTLS) {
 		return target{}, errors.New("mssql: the URL sets a certificate option, but verification is off; add encrypt=true " +
 			"and remove trustservercertificate")
 	}
@@ -137,7 +138,8 @@ func newHosts(u url.URL, config msdsn.Config) (*hosts, error) {
 	params := u.Query()
 	switch {
 	case params.Has(msdsn.DialTimeout):
-		if h.timeout = config.DialTimeout; h.timeout <= 0 {
+		h.timeout = config.DialTimeout
+		if h.timeout <= 0 {
 			return nil, errors.New(`mssql: URL parameter "dial timeout" must be a positive number of seconds`)
 		}
 	case params.Has(paramFedAuth):

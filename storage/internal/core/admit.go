@@ -273,7 +273,8 @@ func (p *planner) admit() {
 			p.out.Admits = true
 		}
 	}
-	if p.Limit.MaxInFlight == 0 && p.gained == storage.MaxGroupLimit && p.backlog {
+	fullBatch := p.Limit.MaxInFlight == 0 && p.gained == storage.MaxGroupLimit
+	if fullBatch && p.backlog {
 		p.out.More = true
 	}
 }
@@ -288,12 +289,16 @@ func (p *planner) charge() {
 	s.TokenTime = p.Stored.TokenTime
 	s.Unclaimed = p.Unclaimed + p.gained
 	// Otherwise the stored bucket still yields the right number at any later time.
-	if p.gained != 0 || s.Unclaimed != p.Stored.Unclaimed || s.TokenTime.IsZero() || s.TokenTime.After(p.Now) {
+	membersChanged := p.gained != 0 || s.Unclaimed != p.Stored.Unclaimed
+	timeInvalid := s.TokenTime.IsZero() || s.TokenTime.After(p.Now)
+	if membersChanged || timeInvalid {
 		s.Tokens = p.tokens(p.Unclaimed) - float64(max(p.gained, 0))
 		s.TokenTime = p.Now
 	}
 	// A bucket that unclaimed members fill waits for a claim, and a full group for a settlement.
-	if !p.backlog || p.slots() <= p.gained || p.burst()-float64(s.Unclaimed) < 1 {
+	groupFull := p.slots() <= p.gained
+	bucketOccupied := p.burst()-float64(s.Unclaimed) < 1
+	if !p.backlog || groupFull || bucketOccupied {
 		return
 	}
 	const longest = 10 * 365 * 24 * 3600e3 // milliseconds; prevents overflow

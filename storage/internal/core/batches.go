@@ -226,7 +226,12 @@ func (b *Batch) HoldsStrict() bool { return !b.Accepted && b.Outcome.Dead+b.Outc
 // Held reports whether a waiting callback will not be released even when every member has finished. b
 // may be nil.
 func (b *Batch) Held() bool {
-	return b != nil && ((b.Cancelled && b.Callbacks > 0) || (b.HoldsStrict() && b.Strict > 0))
+	if b == nil {
+		return false
+	}
+	heldByCancellation := b.Cancelled && b.Callbacks > 0
+	heldByFailure := b.HoldsStrict() && b.Strict > 0
+	return heldByCancellation || heldByFailure
 }
 
 // AwaitedBatches returns the distinct batches for which the callbacks wait.

@@ -62,12 +62,15 @@ func Wanted(calls []storage.ClaimCall, outcomes []storage.ClaimOutcome) (n int) 
 // rate limits (L1, L2). If that is less than want, it also returns the limit responsible. A zero
 // maxInFlight or bucket.Rate means no limit.
 func Allow(want int, maxInFlight int32, leased int, bucket storage.Bucket, now time.Time) (int, storage.Limit) {
-	allowed, limit := want, storage.LimitNone
+	allowed := want
+	limit := storage.LimitNone
 	if bucket.Rate > 0 && bucket.Tokens(now) < want {
 		allowed = bucket.Tokens(now)
 		limit = storage.LimitRate
 	}
-	if free := max(0, int(maxInFlight)-leased); maxInFlight > 0 && free <= allowed && free < want {
+	free := max(0, int(maxInFlight)-leased)
+	slotsAreTightest := free <= allowed && free < want
+	if maxInFlight > 0 && slotsAreTightest {
 		return free, storage.LimitInFlight
 	}
 	return allowed, limit
@@ -77,7 +80,8 @@ func Allow(want int, maxInFlight int32, leased int, bucket storage.Bucket, now t
 // claimTime, and reports whether history had it.
 func WithoutLapse(history []storage.FailedAttempt, claimTime time.Time) ([]storage.FailedAttempt, bool) {
 	kept := slices.DeleteFunc(slices.Clone(history), func(a storage.FailedAttempt) bool {
-		return a.ClaimTime.Equal(claimTime) && (a.Outcome == storage.AttemptLeaseExpired || a.Outcome == storage.AttemptTimedOut)
+		lapsed := a.Outcome == storage.AttemptLeaseExpired || a.Outcome == storage.AttemptTimedOut
+		return a.ClaimTime.Equal(claimTime) && lapsed
 	})
 	return kept, len(kept) < len(history)
 }
@@ -93,8 +97,13 @@ func (s *ResponseSize) Add(p *storage.ClaimParams, wireBytes, payloadBytes int64
 	s.messages++
 	s.wire += wireBytes
 	s.payload += payloadBytes
+	if s.messages == 1 {
+		return true
+	}
 	within := func(n, limit int64) bool { return limit <= 0 || n <= limit }
-	return s.messages == 1 || (within(s.wire, p.MaxWireBytes) && (len(p.Calls) != 1 || within(s.payload, p.Calls[0].MaxPayloadBytes)))
+	wireFits := within(s.wire, p.MaxWireBytes)
+	payloadFits := len(p.Calls) != 1 || within(s.payload, p.Calls[0].MaxPayloadBytes)
+	return wireFits && payloadFits
 }
 
 // FirstLease returns the lease duration to grant to a new claim. If maxAttempt, the queue's maximum

@@ -57,13 +57,15 @@ func (gs *SharedClaims[C]) Do(p storage.ClaimParams, wanted int, c C, run func(.
 	if gs.running == nil {
 		gs.running = make(chan struct{}, maxRunningGroups)
 	}
-	g, previous := gs.open, gs.last
+	g := gs.open
+	previous := gs.last
 	if g == nil {
 		g = &sharedClaim[C]{done: make(chan struct{})}
 		gs.open = g
 	}
 	first := len(g.claims) == 0
-	if !first && (g.messages+wanted > maxGroupMessages || slices.Contains(g.queues, p.QueueID)) {
+	full := g.messages+wanted > maxGroupMessages
+	if !first && (full || slices.Contains(g.queues, p.QueueID)) {
 		gs.mu.Unlock()
 		return alone()
 	}

@@ -92,7 +92,8 @@ func (a *Acquirer[C]) Acquire(ctx context.Context) (conn C, err error) {
 		if idle == 0 && busy > 0 && a.limited.Active() {
 			continue
 		}
-		if conn, err = a.pool.Get(ctx); !a.refused(ctx, err) || idle+busy == 0 {
+		conn, err = a.pool.Get(ctx)
+		if !a.refused(ctx, err) || idle+busy == 0 {
 			return conn, err
 		}
 	}

@@ -216,8 +216,11 @@ func countTable(ctx context.Context, c Counter, table Part, first *Page, limit i
 		n.partial = storage.SetOf(storage.StatusDead)
 	default:
 		n, err = countStages(ctx, c, limit)
-		if err != nil || n.partial == 0 {
+		if err != nil {
 			return n, err
+		}
+		if n.partial == 0 {
+			return n, nil
 		}
 		n.raise(&first.Tally)
 	}
@@ -305,8 +308,11 @@ func (s *survey) count(ctx context.Context, limit int64) error {
 func readFront(ctx context.Context, c Counter, priority int32, limit int64) (Page, error) {
 	rows := max(limit/10, 1)
 	front, err := c.Page(ctx, PartReady, priority, rows)
-	if err != nil || front.Ready > 0 || front.Scanned < rows {
+	if err != nil {
 		return front, err
+	}
+	if front.Ready > 0 || front.Scanned < rows {
+		return front, nil
 	}
 	return c.Page(ctx, PartReady, priority, limit)
 }

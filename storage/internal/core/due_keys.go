@@ -191,8 +191,11 @@ func (s *keySweep) repairWoken(ctx context.Context, woken WokenKeys, round *Wake
 	}
 	for _, batch := range keyBatches(inTurns(keys)) {
 		res, err := s.repair(ctx, Map(batch, func(k QueueKey) int64 { return k.KeyID }))
-		if err != nil || res.More {
+		if err != nil {
 			return err
+		}
+		if res.More {
+			return nil
 		}
 		s.out.More = s.out.More || (continues && res.Locked > 0)
 	}
@@ -300,7 +303,8 @@ func (s *keySweep) applyChange(ctx context.Context, q ChangedQueue) (int, error)
 	)
 	all := true
 	for _, batch := range keyBatches(keys) {
-		if all, more, err = s.repairOutdated(ctx, batch); all {
+		all, more, err = s.repairOutdated(ctx, batch)
+		if all {
 			n += len(batch)
 			q.After = batch[len(batch)-1].Name
 		}

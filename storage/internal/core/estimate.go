@@ -163,7 +163,8 @@ func (all sample) sum(statuses storage.StatusSet) (n, margin int64) {
 		var hits int64
 		for _, status := range countedStatuses() {
 			found := *s.found.number(status)
-			if statuses.Has(status) && (found >= minHits || s.probes == s.width) {
+			reliable := found >= minHits || s.probes == s.width
+			if statuses.Has(status) && reliable {
 				hits += found
 			}
 		}
@@ -184,7 +185,9 @@ func (all sample) estimate(counted *tableCount) tableCount {
 		have := out.number(status)
 		// A number that seemed complete changes only on clear evidence, such as that of many expired
 		// leases behind the front.
-		if (counted.partial.Has(status) && n > *have) || n-margin > *have {
+		exceedsPartial := counted.partial.Has(status) && n > *have
+		clearlyExceeds := n-margin > *have
+		if exceedsPartial || clearlyExceeds {
 			*have = n
 			raised |= storage.SetOf(status)
 		}

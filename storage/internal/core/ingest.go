@@ -152,8 +152,11 @@ func (in *ingester) list(ctx context.Context, turn Turn[string]) ([]storage.Inco
 		return in.d.ListIncoming(ctx, in.p.Rows)
 	}
 	rows, err := read()
-	if err != nil || in.creationLocked {
+	if err != nil {
 		return rows, err
+	}
+	if in.creationLocked {
+		return rows, nil
 	}
 	// The home queues of batches are examined once the rows' own queues exist.
 	changed := in.createQueues(ctx, rows, ownQueue())
@@ -177,7 +180,8 @@ func (in *ingester) list(ctx context.Context, turn Turn[string]) ([]storage.Inco
 func (in *ingester) process(ctx context.Context, rows []storage.Incoming, crowded bool) (progress bool, err error) {
 	in.movePage(ctx, rows)
 	lister, hasKeyLocks := in.d.(KeyLister)
-	if hasKeyLocks && crowded && len(in.stopped) > 0 && 2*in.done() < len(rows) && in.worthTrying(rows[0]) {
+	mostlyStuck := len(in.stopped) > 0 && 2*in.done() < len(rows)
+	if hasKeyLocks && crowded && mostlyStuck && in.worthTrying(rows[0]) {
 		err = in.passLockedKeys(ctx, lister, rows[0].Queue)
 		in.errs = append(in.errs, err)
 	}
@@ -266,7 +270,8 @@ func homeQueue() neededQueue {
 }
 
 func lacksQueue(r storage.Incoming) bool {
-	return r.QueueID == 0 || (r.Batch.Key != "" && r.Batch.QueueID == 0 && !r.BatchInherited)
+	lacksHomeQueue := r.Batch.Key != "" && r.Batch.QueueID == 0 && !r.BatchInherited
+	return r.QueueID == 0 || lacksHomeQueue
 }
 
 // createQueues creates the missing queues of rows, or refuses their rows. It reports whether a
@@ -391,7 +396,8 @@ func (in *ingester) move(ctx context.Context, batch []storage.Incoming) {
 		return
 	}
 	res, err := in.d.MoveIncoming(ctx, batch)
-	first, half := batch[0], len(batch)/2
+	first := batch[0]
+	half := len(batch) / 2
 	invalid, isInvalid := errors.AsType[*InvalidRowError](err)
 	var a, b []storage.Incoming
 	switch {
@@ -411,7 +417,8 @@ func (in *ingester) move(ctx context.Context, batch []storage.Incoming) {
 		in.refuse(ctx, batch, invalid.Reason)
 		return
 	case isInvalid:
-		a, b = batch[:half], batch[half:]
+		a = batch[:half]
+		b = batch[half:]
 	case errors.Is(err, storage.ErrLocked) && ctx.Err() == nil:
 		a, b = splitByKey(batch)
 	case ctx.Err() == nil && !affectsAllQueues(err):
@@ -470,8 +477,11 @@ func partition[T any](items []T, matches func(T) bool) (yes, no []T) {
 // ResolveRefused implements [storage.ClientTx.ResolveRefused].
 func ResolveRefused(ctx context.Context, d IngestDriver, p storage.RefusedParams) (out storage.RefusedResult, err error) {
 	rows, err := d.ListIncoming(ctx, p.Rows)
-	if err != nil || len(rows) == 0 {
+	if err != nil {
 		return out, err
+	}
+	if len(rows) == 0 {
+		return out, nil
 	}
 	if len(rows) >= p.Rows.Limit {
 		out.Next = rows[len(rows)-1].Seq

@@ -257,7 +257,8 @@ func (l *listing) fetch(ctx context.Context, positions []int64) error {
 	slices.SortFunc(messages, func(a, b storage.Message) int { return l.rest.Compare(a.Ref.Position, b.Ref.Position) })
 	for i := range messages {
 		m := &messages[i]
-		if (len(l.refs) == 0 || l.refs[m.Ref]) && l.params.Matches(m, now) {
+		requested := len(l.refs) == 0 || l.refs[m.Ref]
+		if requested && l.params.Matches(m, now) {
 			l.page.Messages = append(l.page.Messages, l.requestedParts(*m))
 			l.misses--
 		}

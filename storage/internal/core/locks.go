@@ -63,8 +63,12 @@ func (w *ClaimWriter) WhenUnlocked(ctx context.Context, ref storage.Ref, try fun
 		if err := w.driver.WaitRow(ctx, ref); err != nil {
 			return err
 		}
-		if done, err := try(); done || err != nil {
+		done, err := try()
+		if err != nil {
 			return err
+		}
+		if done {
+			return nil
 		}
 	}
 	return nil
@@ -105,8 +109,9 @@ func RetryPromotion(ctx context.Context, log *slog.Logger, promote func() (locke
 		locked, err := promote()
 		if err != nil {
 			log.DebugContext(ctx, "cannot promote redriven messages; the key sweep will retry", "error", err)
+			return
 		}
-		if err != nil || !locked {
+		if !locked {
 			return
 		}
 	}

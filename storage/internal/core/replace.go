@@ -48,12 +48,14 @@ func Replace(flow storage.Flow, ready, now time.Time, old []Replaced) Replacemen
 		if m.Delivered {
 			continue
 		}
-		if first := cmp.Or(m.Flow.First, m.CreateTime.UnixMicro()); r.Flow.First == 0 || first < r.Flow.First {
+		first := cmp.Or(m.Flow.First, m.CreateTime.UnixMicro())
+		if r.Flow.First == 0 || first < r.Flow.First {
 			r.Flow.First = first
 		}
 	}
 	if r.Flow.First != 0 && flow.MaxDelayMillis > 0 {
-		if limit := time.UnixMicro(r.Flow.First).UTC().Add(time.Duration(flow.MaxDelayMillis) * time.Millisecond); limit.Before(ready) {
+		limit := time.UnixMicro(r.Flow.First).UTC().Add(time.Duration(flow.MaxDelayMillis) * time.Millisecond)
+		if limit.Before(ready) {
 			r.ReadyTime = Later(limit, now)
 		}
 	}

@@ -55,8 +55,11 @@ func resolve[I, R any](ctx context.Context, w *ClaimWriter, op operation[I, R], 
 		c.mark(locked, storage.ItemUnknown)
 		return c.out, nil // the ItemUnknown statuses report the failure
 	}
-	if err != nil || len(locked) == 0 {
+	if err != nil {
 		return c.out, err
+	}
+	if len(locked) == 0 {
+		return c.out, nil
 	}
 	if locked, err = c.retryLocked(ctx, locked); err == nil {
 		err = c.wait(ctx, locked)

@@ -90,8 +90,11 @@ type retentionState struct {
 
 // Retain deletes up to p.Limit expired rows. It deletes nothing if another call is in progress.
 func (r *Retention) Retain(ctx context.Context, p storage.RetainParams) (out storage.RetainResult, err error) {
-	if out.Now, err = r.Now(ctx); err != nil || !r.mu.TryLock() {
+	if out.Now, err = r.Now(ctx); err != nil {
 		return out, err
+	}
+	if !r.mu.TryLock() {
+		return out, nil
 	}
 	defer r.mu.Unlock()
 	if len(r.tasks) == 0 || out.Now.Sub(r.searched).Abs() >= searchInterval {
@@ -103,9 +106,10 @@ func (r *Retention) Retain(ctx context.Context, p storage.RetainParams) (out sto
 	var errs []error
 	limit := max(p.Limit, 1)
 	for n := 0; n < retentionTasks && len(r.tasks) > 0 && out.Deleted < limit && ctx.Err() == nil; n++ {
-		t, deleted := r.tasks[0], 0
+		t := r.tasks[0]
 		r.tasks = r.tasks[1:]
 		delete(r.pending, t)
+		deleted := 0
 		if t.queueID == 0 {
 			err = r.search(ctx, t.kind, p.SearchPause)
 		} else {

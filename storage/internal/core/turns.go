@@ -62,7 +62,8 @@ func (l line[Q, R]) serve(ctx context.Context, turns *Turns[Q]) (progress, unrea
 		turns.next.Store(&next) // first, so that a page that times out loses its turn
 		progress, err = l.process(rows, turn.ByQueue && len(rows) >= l.limit)
 		errs = append(errs, err)
-		if progress || (fromStart && !next.ByQueue) || stopsJob(err) || ctx.Err() != nil {
+		allHadTurn := fromStart && !next.ByQueue
+		if progress || allHadTurn || stopsJob(err) || ctx.Err() != nil {
 			return progress, turn.ByQueue || next.ByQueue, errors.Join(errs...)
 		}
 		turn = next
