@@ -18,6 +18,7 @@ func alive(conn net.Conn) bool {
 	if err != nil {
 		return false
 	}
+
 	open := false
 	err = raw.Read(func(fd uintptr) bool {
 		var b [1]byte

@@ -60,6 +60,7 @@ func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
 		return s, err
 	}
 	defer func() { _ = conn.Close() }()
+
 	err = queryRow(ctx, conn, checkSQL("server"),
 		&s.edition, &s.product, &s.version, &s.compatibility, &s.delayed, &s.readOnly, &s.options, &s.rowVersioning)
 	if s.version == "Babelfish" {
@@ -78,22 +79,27 @@ func checkServer(s serverInfo) (faults doctor.Startup) {
 		faults.Add(doctor.Version, "SQL Server version "+s.product+" is not supported",
 			fmt.Sprintf("upgrade to version %d (SQL Server 2019) or later", minVersion), "")
 	}
+
 	if s.compatibility < minCompatibility {
 		faults.Add(doctor.Settings, fmt.Sprintf("database compatibility level is %d, want at least %d", s.compatibility, minCompatibility),
 			"raise COMPATIBILITY_LEVEL with ALTER DATABASE", "ALTER DATABASE CURRENT SET COMPATIBILITY_LEVEL = 150;")
 	}
+
 	if s.readOnly {
 		faults.Add(doctor.Writability, "the database is read-only", "connect to the primary, not a secondary replica", "")
 	}
+
 	if !s.rowVersioning {
 		faults.Add(doctor.Settings, "row versioning is off, so one open transaction would block reads of every queue",
 			"turn on ALLOW_SNAPSHOT_ISOLATION in this database", "ALTER DATABASE CURRENT SET ALLOW_SNAPSHOT_ISOLATION ON;")
 	}
+
 	if s.options&optionsNeeded != optionsNeeded || s.options&optionsBad != 0 {
 		faults.Add(doctor.Settings, fmt.Sprintf("unsupported session options (@@OPTIONS is %d)", s.options),
 			"configure 'user options' to leave ANSI_WARNINGS, ANSI_PADDING, ANSI_NULLS, QUOTED_IDENTIFIER and "+
 				"CONCAT_NULL_YIELDS_NULL on, IMPLICIT_TRANSACTIONS and NUMERIC_ROUNDABORT off", "")
 	}
+
 	if s.delayed == delayedForced {
 		faults.Add(doctor.Durability, "DELAYED_DURABILITY is FORCED", "set it to ALLOWED or DISABLED",
 			"ALTER DATABASE CURRENT SET DELAYED_DURABILITY = ALLOWED;")

@@ -120,6 +120,8 @@ func (t *claimTx) run(ctx context.Context, args []any, send func(args []any) err
 	if t.locked {
 		return send(args)
 	}
+
+	// Only one of this replica's sessions may wait in the database for the queue's lock.
 	timer := time.NewTimer(appLockTimeout)
 	defer timer.Stop()
 	select {
@@ -134,6 +136,7 @@ func (t *claimTx) run(ctx context.Context, args []any, send func(args []any) err
 		}
 	}
 	defer func() { <-t.gate }()
+
 	b := batch{text: takeClaimLock, declared: "@lock_name nvarchar(255), @lock_timeout int", params: []any{
 		sql.Named("lock_name", t.name),
 		sql.Named("lock_timeout", int32(capToDeadline(ctx, appLockTimeout).Milliseconds())),
@@ -141,6 +144,7 @@ func (t *claimTx) run(ctx context.Context, args []any, send func(args []any) err
 	b.add(batchOf(args))
 	err := send(b.args())
 	t.locked = err == nil
+
 	switch code := lockErrorBase - errorNumber(err); {
 	case code >= 0:
 		return err

@@ -53,6 +53,7 @@ func (l *watchedConn) watch(ctx context.Context) (done func()) {
 			l.abort()
 		}
 	})
+
 	return sync.OnceFunc(func() {
 		stop()
 		close(ended)
@@ -66,6 +67,7 @@ func (l *watchedConn) PrepareContext(ctx context.Context, query string) (driver.
 	if err != nil {
 		return nil, err
 	}
+
 	inner, ok := s.(*mssqldb.Stmt)
 	if !ok {
 		return nil, fmt.Errorf("unexpected driver statement type %T", s)
@@ -131,6 +133,7 @@ func (r *watchedStmt) QueryContext(ctx context.Context, args []driver.NamedValue
 		done()
 		return nil, err
 	}
+
 	inner, ok := found.(*mssqldb.Rows)
 	if !ok {
 		done()

@@ -51,6 +51,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	if c.current != nil {
 		connectors = c.current.Get().hosts.connectors
 	}
+
 	n := int32(len(connectors))
 	i := c.hosts.first.Load()
 	for range n {
@@ -61,9 +62,11 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 		if errors.Is(ctx.Err(), context.Canceled) {
 			return conn, err
 		}
+
 		failures = errors.Join(failures, err)
 		i = (i + 1) % n
 		c.hosts.first.Store(i)
+
 		// Stop if ctx's deadline has passed. Compare the time directly, because a dial can time out
 		// just before ctx.Err reports the deadline.
 		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
@@ -78,6 +81,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 func (c *connector) login(ctx context.Context, host mssqldb.Connector) (driver.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.hosts.timeout)
 	defer cancel()
+
 	d := &dialer{keepAlive: c.config.KeepAlive}
 	stop := context.AfterFunc(ctx, d.abort)
 	host.Dialer = d
@@ -87,6 +91,7 @@ func (c *connector) login(ctx context.Context, host mssqldb.Connector) (driver.C
 		d.abort()
 		return nil, cmp.Or(ctx.Err(), err)
 	}
+
 	driverConn, ok := conn.(*mssqldb.Conn)
 	if !ok {
 		return nil, errors.Join(fmt.Errorf("unexpected driver connection type %T", conn), conn.Close())
@@ -113,6 +118,7 @@ func (d *dialer) DialContext(ctx context.Context, network, address string) (net.
 	if err != nil {
 		return nil, err
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.aborted {

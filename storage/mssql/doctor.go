@@ -16,6 +16,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 	}
 	db := t.pool("")
 	defer func() { _ = db.Close() }()
+
 	expected, err := loadSchema(t.schema)
 	if err != nil {
 		return nil, err
@@ -25,6 +26,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		Age: "DATEDIFF_BIG(second, %s, SYSUTCDATETIME())", Seconds: "(%s_us / 1000000)",
 		SkipLocked: "WITH (READPAST, READCOMMITTEDLOCK)",
 	}
+
 	var faults doctor.Startup
 	var server serverInfo
 	return doctor.Run(ctx, []doctor.Check{

@@ -32,10 +32,12 @@ func insertAndCommit(ctx context.Context, conn *sql.Conn, st sqlengine.Statement
 	if err != nil {
 		return 0, err
 	}
+
 	_, args = join([]sqlengine.Call{{Args: args}, next})
 	b := batch{text: beginTransaction}
 	b.add(batchOf(args))
 	b.add(batch{text: commitTransaction})
+
 	ids, err := queryIDs(ctx, conn, b.args())
 	if err == nil && len(ids) != 1 {
 		err = fmt.Errorf("the database returned %d message ids, expected 1", len(ids))
@@ -43,6 +45,7 @@ func insertAndCommit(ctx context.Context, conn *sql.Conn, st sqlengine.Statement
 	if err == nil {
 		return ids[0], nil
 	}
+
 	// XACT_ABORT does not roll back after a compile error, such as a missing table, so close the
 	// connection to force a rollback. Keep the connection only after a duplicate key error: that
 	// error is common in normal operation, and XACT_ABORT has already rolled the transaction back.
@@ -78,6 +81,7 @@ func insertArgs(st sqlengine.Statement, rows []sqlengine.MessageRow) ([]any, err
 		}
 		payloads = append(payloads, m.Payload...)
 	}
+
 	text, err := json.Marshal(list)
 	if err != nil {
 		return nil, err
@@ -95,11 +99,13 @@ func queryIDs(ctx context.Context, q sqlengine.Querier, args []any) (ids []int64
 			err = storage.ErrQueueNotFound
 		}
 	}()
+
 	found, err := q.QueryContext(ctx, procedure, args...)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, found.Close()) }()
+
 	for found.Next() {
 		var id int64
 		if err := found.Scan(&id); err != nil {
@@ -107,9 +113,12 @@ func queryIDs(ctx context.Context, q sqlengine.Querier, args []any) (ids []int64
 		}
 		ids = append(ids, id)
 	}
+
+	// Read the remaining result sets, so that found.Err reports the failure of a later statement.
 	for more := found.Err() == nil; more; {
 		more = found.Next() || (found.Err() == nil && found.NextResultSet())
 	}
+
 	slices.Sort(ids)
 	return ids, found.Err()
 }

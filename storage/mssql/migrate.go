@@ -39,6 +39,7 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
+
 	from, to, err = schema.Migrate(ctx, c.Log(),
 		func(err error) bool { return hasError(err, errLockTimeout, errDeadlock) },
 		func() (schema.Plan, error) { return migrateStep(ctx, t, c) })
@@ -54,6 +55,7 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if _, err := readServerInfo(ctx, db); err != nil {
 		return p, err
 	}
+
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return p, err
@@ -63,6 +65,7 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 		return p, err
 	}
 	defer t.unlockMigration(ctx, conn)
+
 	p, err = t.planMigration(ctx, conn)
 	if err != nil {
 		return p, err
@@ -70,6 +73,7 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err := p.CheckAdoption(ctx, c.Adopt, c.Log()); err != nil {
 		return p, err
 	}
+
 	for _, step := range p.Steps() {
 		if err := step.RunInTransaction(ctx, conn, c.OnRestore); err != nil {
 			return p, err
@@ -85,15 +89,18 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	db := t.pool("")
 	defer func() { _ = db.Close() }()
 	if _, err := readServerInfo(ctx, db); err != nil {
 		return "", wrapError("migrate", err)
 	}
+
 	p, err := t.planMigration(ctx, db)
 	if err != nil {
 		return "", wrapError("migrate", err)
 	}
+
 	var script strings.Builder
 	for _, step := range p.Steps() {
 		// Filtered indexes need QUOTED_IDENTIFIER, which sqlcmd turns off by default.
@@ -146,6 +153,7 @@ func (t target) planMigration(ctx context.Context, conn sqlengine.Querier) (p sc
 	if err != nil {
 		return p, fmt.Errorf("inspect schema: %w", err)
 	}
+
 	expected, err := loadSchema(t.schema)
 	if err != nil {
 		return p, err
@@ -154,6 +162,7 @@ func (t target) planMigration(ctx context.Context, conn sqlengine.Querier) (p sc
 	if err != nil {
 		return p, err
 	}
+
 	p, err = expected.Plan(ctx, t.textQuery(conn), state)
 	if present == 0 {
 		p.Prepend(t.schema.Rewrite("CREATE SCHEMA queuebox"))

@@ -38,9 +38,11 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 			return nil, err
 		}
 	}
+
 	t.current = core.NewReloader(t, c.URL, c.CurrentURL, parseURL, c.Log())
 	db := t.pool("")
 	sqlengine.ConfigurePool(db, c.MaxConns, maxIdle)
+
 	s, err := func() (*sqlengine.Store, error) {
 		found, err := readServerInfo(ctx, db)
 		if err != nil {
@@ -54,6 +56,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 			c.Log().WarnContext(ctx, "the database is not Microsoft SQL Server; QueueBox's guarantees, "+
 				"including exclusive claims, are unverified on it", "version", found.version)
 		}
+
 		expected, err := loadSchema(t.schema)
 		if err != nil {
 			return nil, err
@@ -61,6 +64,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 		if err := expected.Verify(ctx, t.textQuery(db)); err != nil {
 			return nil, err
 		}
+
 		s, err := sqlengine.New(db, engine(c, t.schema), sqlengine.Options{
 			Capabilities: storage.Capabilities{Durability: faults.Durability("delayed durability is not forced"), Version: found.product},
 			Schema:       expected,

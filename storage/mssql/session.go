@@ -48,6 +48,7 @@ func begin(ctx context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 		}
 		return nil, err
 	}
+
 	return &transaction{tx: tx, end: end}, nil
 }
 
@@ -76,6 +77,7 @@ func (t *transaction) Commit(ctx context.Context) error {
 		}
 		return &rolledBackError{err: errors.Join(err, t.Rollback(ctx))}
 	}
+
 	defer t.end()
 	ended := make(chan struct{})
 	defer close(ended)
@@ -88,6 +90,7 @@ func (t *transaction) Commit(ctx context.Context) error {
 			t.end()
 		}
 	})()
+
 	return t.tx.Commit()
 }
 
@@ -119,11 +122,13 @@ func queryRow(ctx context.Context, q sqlengine.Querier, text string, dest ...any
 	if err != nil {
 		return err
 	}
+
 	rows, err := q.QueryContext(ctx, query, bind(nil)...)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, rows.Close()) }()
+
 	err = sql.ErrNoRows
 	for rows.Next() {
 		if err = rows.Scan(dest...); err != nil {

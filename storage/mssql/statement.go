@@ -33,10 +33,12 @@ var declaration = regexp.MustCompile(`(?i)\bDECLARE\s+@(\w+)`)
 // compile implements sqlengine.Engine.Compile. It builds an sp_executesql call that passes each
 // parameter once, in order of first use.
 func compile(text string) (string, func([]sqlengine.Arg) []any, error) {
+	// Every variable that the statement does not declare itself is a parameter.
 	seen := map[string]bool{}
 	for _, found := range declaration.FindAllStringSubmatch(text, -1) {
 		seen[found[1]] = true
 	}
+
 	var names []string
 	for _, found := range variable.FindAllStringSubmatch(text, -1) {
 		if name := found[1]; name != "" && !seen[name] {
@@ -44,6 +46,7 @@ func compile(text string) (string, func([]sqlengine.Arg) []any, error) {
 			names = append(names, name)
 		}
 	}
+
 	text = settings + text
 	bind := func(args []sqlengine.Arg) []any {
 		out := make([]any, 0, len(names)+2)
@@ -56,6 +59,7 @@ func compile(text string) (string, func([]sqlengine.Arg) []any, error) {
 			declarations = append(declarations, "@"+name+" "+value.declared)
 			out = append(out, sql.Named(name, value.value))
 		}
+
 		if len(names) == 0 {
 			return []any{text}
 		}
@@ -78,6 +82,7 @@ func join(calls []sqlengine.Call) (string, []any) {
 			}
 			return match + suffix
 		}
+
 		b.text = variable.ReplaceAllStringFunc(b.text, rename)
 		b.declared = variable.ReplaceAllStringFunc(b.declared, rename)
 		for n, v := range b.params {
@@ -85,6 +90,7 @@ func join(calls []sqlengine.Call) (string, []any) {
 				b.params[n] = sql.Named(p.Name+suffix, p.Value)
 			}
 		}
+
 		joined.add(b)
 	}
 	return procedure, joined.args()
@@ -120,6 +126,7 @@ func (b *batch) add(next batch) {
 	if b.declared != "" && next.declared != "" {
 		b.declared += ", "
 	}
+
 	b.text += next.text
 	b.declared += next.declared
 	b.params = append(b.params, next.params...)

@@ -71,6 +71,7 @@ func parseURL(raw string) (target, error) {
 	if err != nil {
 		return target{}, errURL
 	}
+
 	params := url.Values{} // with lowercase names
 	for name, given := range q {
 		if !slices.Contains(parameters, strings.ToLower(name)) {
@@ -81,6 +82,7 @@ func parseURL(raw string) (target, error) {
 		}
 		params[strings.ToLower(name)] = given
 	}
+
 	entra := params.Has(paramFedAuth)
 	switch {
 	case u.Hostname() == "":
@@ -96,21 +98,25 @@ func parseURL(raw string) (target, error) {
 		return target{}, errors.New("mssql: the URL has no database; add ?database=name " +
 			"(the URL path names an instance, not a database)")
 	}
+
 	if !params.Has(msdsn.AppName) {
 		params.Set(msdsn.AppName, "queuebox")
 	}
 	if entra && !params.Has(msdsn.Encrypt) {
 		params.Set(msdsn.Encrypt, "true") // default to TLS, because an intercepted access token can be reused
 	}
+
 	if _, err := msdsn.SetupTLS(params.Get(msdsn.Certificate), params.Get(msdsn.ServerCertificate), false, "", ""); err != nil {
 		return target{}, fmt.Errorf("mssql: %w; name a readable file that ends in .pem or .der", err)
 	}
+
 	u.RawQuery = params.Encode()
 	config, err := msdsn.Parse(u.String())
 	if err != nil {
 		// Omit the driver's error, which could contain the password.
 		return target{}, fmt.Errorf("mssql: the driver rejected the URL; check the port and these parameters: %s", strings.Join(parameters[1:], ", "))
 	}
+
 	unchecked := config.TLSConfig == nil || config.TLSConfig.InsecureSkipVerify
 	needsVerification := config.Parameters[msdsn.Certificate] != "" || config.Parameters[msdsn.HostNameInCertificate] != ""
 	needsTLS := config.Parameters[msdsn.ServerCertificate] != ""
@@ -121,12 +127,14 @@ func parseURL(raw string) (target, error) {
 	if config.FailOverPort != 0 && config.FailOverPartner == "" {
 		return target{}, errors.New("mssql: URL parameter failoverport requires failoverpartner")
 	}
+
 	schema := sqlfile.DefaultSchema
 	if name, ok := config.Parameters["schema"]; ok {
 		if schema, err = sqlfile.ParseSchema(name); err != nil {
 			return target{}, fmt.Errorf("mssql: %w", err)
 		}
 	}
+
 	h, err := newHosts(*u, config)
 	return target{config: config, schema: schema, hosts: h}, err
 }
@@ -145,6 +153,7 @@ func newHosts(u url.URL, config msdsn.Config) (*hosts, error) {
 	case params.Has(paramFedAuth):
 		h.timeout = entraTimeout
 	}
+
 	addresses := []string{u.Host}
 	if partner := config.FailOverPartner; partner != "" {
 		if port := cmp.Or(config.FailOverPort, config.Port); port != 0 {
@@ -152,6 +161,7 @@ func newHosts(u url.URL, config msdsn.Config) (*hosts, error) {
 		}
 		addresses = append(addresses, partner)
 	}
+
 	params.Del(msdsn.FailoverPartner)
 	u.RawQuery = params.Encode()
 	for i, address := range addresses {

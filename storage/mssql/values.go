@@ -140,6 +140,7 @@ func declare(v any) (typed, error) {
 	case nil:
 		return typed{}, errors.New("cannot bind an untyped nil parameter; use a typed null such as sql.NullString")
 	}
+
 	r := reflect.ValueOf(v)
 	switch r.Kind() {
 	case reflect.Bool:

@@ -56,6 +56,7 @@ func (c *GroupChanges) Note(queueID int64, group string, freed bool) {
 	if *c == nil {
 		*c = GroupChanges{}
 	}
+
 	key := Key{QueueID: queueID, Name: storage.GroupPrefix + group}
 	n := (*c)[key]
 	if freed {
@@ -190,6 +191,7 @@ func (g *Group) Plan(locked map[int64]bool) GroupPlan {
 	p.admit()
 	p.out.State.Admitted = g.admitted() + p.gained
 	p.charge()
+
 	if p.skipped || p.out.More {
 		p.wake(g.Now)
 	}
@@ -259,6 +261,7 @@ func (p *planner) admit() {
 		due[m.ID] = true
 		candidates = append(candidates, m)
 	}
+
 	slices.SortFunc(candidates, compareMembers)
 	room := p.room()
 	for i, m := range candidates {
@@ -273,6 +276,7 @@ func (p *planner) admit() {
 			p.out.Admits = true
 		}
 	}
+
 	fullBatch := p.Limit.MaxInFlight == 0 && p.gained == storage.MaxGroupLimit
 	if fullBatch && p.backlog {
 		p.out.More = true
@@ -284,23 +288,29 @@ func (p *planner) charge() {
 	if !p.rated() {
 		return
 	}
+
 	s := &p.out.State
 	s.Tokens = p.Stored.Tokens
 	s.TokenTime = p.Stored.TokenTime
 	s.Unclaimed = p.Unclaimed + p.gained
-	// Otherwise the stored bucket still yields the right number at any later time.
+
+	// Recompute the bucket only if the members have changed, or its time is unset or in the future.
+	// In any other case, the stored bucket still yields the right number later.
 	membersChanged := p.gained != 0 || s.Unclaimed != p.Stored.Unclaimed
 	timeInvalid := s.TokenTime.IsZero() || s.TokenTime.After(p.Now)
 	if membersChanged || timeInvalid {
 		s.Tokens = p.tokens(p.Unclaimed) - float64(max(p.gained, 0))
 		s.TokenTime = p.Now
 	}
-	// A bucket that unclaimed members fill waits for a claim, and a full group for a settlement.
+
+	// Set a wake time only if a member waits for nothing but the rate. A full group must first have
+	// a settlement, and a bucket that unclaimed members occupy must first have a claim.
 	groupFull := p.slots() <= p.gained
 	bucketOccupied := p.burst()-float64(s.Unclaimed) < 1
 	if !p.backlog || groupFull || bucketOccupied {
 		return
 	}
+
 	const longest = 10 * 365 * 24 * 3600e3 // milliseconds; prevents overflow
 	millis := min(math.Ceil(1e3*(1-s.Tokens)/p.Limit.MaxClaimsPerSecond), longest)
 	// The extra millisecond covers the rounding of the tokens and of the stored time.
@@ -311,6 +321,7 @@ func (p *planner) charge() {
 // of the queue's keys, and returns the groups whose overrides differ.
 func KeyChanges(queueID int64, from, to *storage.QueueSettings) (all bool, groups []Key) {
 	unblocks := from.Ordering == storage.OrderingBlockOnDead && to.Ordering != storage.OrderingBlockOnDead
+
 	before := from.GroupOverrides.Map()
 	after := to.GroupOverrides.Map()
 	for _, overrides := range []map[string]storage.GroupLimit{before, after} {
@@ -320,5 +331,6 @@ func KeyChanges(queueID int64, from, to *storage.QueueSettings) (all bool, group
 			}
 		}
 	}
+
 	return unblocks || from.PerGroup != to.PerGroup, SortKeys(groups)
 }

@@ -53,6 +53,7 @@ func (c *BatchChanges) of(queueID int64, name string) *BatchChange {
 	if name == "" {
 		return &BatchChange{}
 	}
+
 	if *c == nil {
 		*c = BatchChanges{}
 	}
@@ -68,10 +69,12 @@ func (c *BatchChanges) Insert(ref storage.Ref, f storage.Flow) {
 	if f.Batch.Key == "" && f.AfterBatch == "" {
 		return
 	}
+
 	member := c.of(f.Batch.QueueID, f.Batch.Key)
 	member.joined++
 	member.unfinished++
 	member.add(ref)
+
 	awaited := c.of(ref.QueueID, f.AfterBatch)
 	awaited.wait(f, 1)
 	awaited.add(ref)
@@ -105,11 +108,13 @@ func (c *BatchChanges) End(queueID int64, f storage.Flow, state storage.State) {
 	if f.Batch.Key == "" && f.AfterBatch == "" {
 		return
 	}
+
 	member := c.of(f.Batch.QueueID, f.Batch.Key)
 	member.unfinished--
 	if f.Waits() {
 		c.of(queueID, f.AfterBatch).wait(f, -1)
 	}
+
 	switch state {
 	case storage.StateDead:
 		member.outcome.Dead++
@@ -127,6 +132,7 @@ func (c *BatchChanges) Revive(queueID int64, f storage.Flow) {
 	member := c.of(f.Batch.QueueID, f.Batch.Key)
 	member.outcome.Dead--
 	member.unfinished++
+
 	awaited := c.of(queueID, f.AfterBatch)
 	awaited.wait(f, 1)
 	awaited.revivesCallback = true
@@ -184,10 +190,12 @@ func (b *Batch) Apply(c *BatchChange, now time.Time) {
 	if b.CreateTime.IsZero() {
 		b.CreateTime = now
 	}
+
 	b.Unfinished += c.unfinished
 	b.Callbacks += c.callbacks
 	b.Strict += c.strict
 	b.Holds += c.holds
+
 	b.Outcome.Completed += c.outcome.Completed
 	b.Outcome.Dead += c.outcome.Dead
 	b.Outcome.Cancelled += c.outcome.Cancelled
@@ -196,6 +204,7 @@ func (b *Batch) Apply(c *BatchChange, now time.Time) {
 	} else {
 		b.Outcome.Cancelled += c.discarded
 	}
+
 	for queueID, position := range c.queues {
 		b.Queues = withQueue(b.Queues, queueID, position)
 	}
@@ -272,6 +281,7 @@ func (b *Batch) Examine(callbacks []*storage.Flow, incoming bool, now time.Time)
 		b.WakeTime = time.Time{} // the transaction that removes the row wakes the batch again
 		return false
 	}
+
 	for _, f := range callbacks {
 		if !b.Due() || (f.RequireSuccess && b.HoldsStrict()) {
 			continue
@@ -283,6 +293,7 @@ func (b *Batch) Examine(callbacks []*storage.Flow, incoming bool, now time.Time)
 			b.Strict--
 		}
 	}
+
 	b.schedule(now)
 	return false
 }

@@ -68,6 +68,7 @@ func Allow(want int, maxInFlight int32, leased int, bucket storage.Bucket, now t
 		allowed = bucket.Tokens(now)
 		limit = storage.LimitRate
 	}
+
 	free := max(0, int(maxInFlight)-leased)
 	slotsAreTightest := free <= allowed && free < want
 	if maxInFlight > 0 && slotsAreTightest {
@@ -100,6 +101,7 @@ func (s *ResponseSize) Add(p *storage.ClaimParams, wireBytes, payloadBytes int64
 	if s.messages == 1 {
 		return true
 	}
+
 	within := func(n, limit int64) bool { return limit <= 0 || n <= limit }
 	wireFits := within(s.wire, p.MaxWireBytes)
 	payloadFits := len(p.Calls) != 1 || within(s.payload, p.Calls[0].MaxPayloadBytes)

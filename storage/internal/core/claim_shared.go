@@ -53,6 +53,7 @@ type SharedClaims[C any] struct {
 // for c alone.
 func (gs *SharedClaims[C]) Do(p storage.ClaimParams, wanted int, c C, run func(...C) error) error {
 	alone := func() error { return p.Alone(func() error { return run(c) }) }
+
 	gs.mu.Lock()
 	if gs.running == nil {
 		gs.running = make(chan struct{}, maxRunningGroups)
@@ -63,16 +64,19 @@ func (gs *SharedClaims[C]) Do(p storage.ClaimParams, wanted int, c C, run func(.
 		g = &sharedClaim[C]{done: make(chan struct{})}
 		gs.open = g
 	}
+
 	first := len(g.claims) == 0
 	full := g.messages+wanted > maxGroupMessages
 	if !first && (full || slices.Contains(g.queues, p.QueueID)) {
 		gs.mu.Unlock()
 		return alone()
 	}
+
 	g.claims = append(g.claims, c)
 	g.queues = append(g.queues, p.QueueID)
 	g.messages += wanted
 	gs.mu.Unlock()
+
 	if first {
 		gs.lead(g, previous, run)
 	}
@@ -86,22 +90,27 @@ func (gs *SharedClaims[C]) Do(p storage.ClaimParams, wanted int, c C, run func(.
 // lead waits for g's turn, and then runs its statement or dissolves it.
 func (gs *SharedClaims[C]) lead(g *sharedClaim[C], previous <-chan struct{}, run func(...C) error) {
 	defer close(g.done)
+
+	// Later claims can still join the group while it waits here and for a slot.
 	if previous != nil {
 		select {
 		case <-previous:
 		case <-time.After(maxShareWait):
 		}
 	}
+
 	select {
 	case gs.running <- struct{}{}:
 		defer func() { <-gs.running }()
 	case <-time.After(maxSlotWait):
 		g.dissolved = true
 	}
+
 	gs.mu.Lock()
 	gs.open = nil
 	gs.last = g.done
 	gs.mu.Unlock()
+
 	if !g.dissolved {
 		g.err = storage.ErrOutcomeUnknown // if run panics, the group's other claims get this error
 		g.err = run(g.claims...)

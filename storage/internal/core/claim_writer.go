@@ -50,18 +50,19 @@ type ClaimWriterConfig struct {
 	// MaxLockWaits limits how many items wait for a locked row at once, across all Settle and Renew
 	// calls. Each wait occupies a database connection.
 	MaxLockWaits int
-	// If a Settle or Renew call finds at least MinRetryRows rows locked, the ClaimWriter retries them
-	// together, with exponential backoff from 1 ms. The maximum number of retries is BatchedRetries
-	// if the call sets its own lock timeout (storage.LockWait), and Retries otherwise.
+	// If a Settle or Renew call finds at least MinRetryRows rows locked, the ClaimWriter retries
+	// them together, with exponential backoff from 1 ms. The maximum number of retries is
+	// BatchedRetries if the call sets its own lock timeout (storage.LockWait), and Retries
+	// otherwise.
 	MinRetryRows, Retries, BatchedRetries int
 	// MaxCompletions limits how many [ClaimDriver.TryComplete] calls run at once. Each call completes
 	// one message and enqueues its follow-up messages in a transaction of its own. Zero selects 4.
 	MaxCompletions int
 }
 
-// ClaimWriter implements Settle and Renew for databases with row locks. One ClaimDriver call usually
-// applies every item of a request. If the driver skips an item, ClaimWriter finds out whether the claim
-// has ended or the row was locked. It retries the items whose rows were locked.
+// ClaimWriter implements Settle and Renew for databases with row locks. One ClaimDriver call
+// usually applies every item of a request. If the driver skips an item, ClaimWriter finds out
+// whether the claim has ended or the row was locked. It retries the items whose rows were locked.
 type ClaimWriter struct {
 	driver                 ClaimDriver
 	config                 ClaimWriterConfig
@@ -80,6 +81,8 @@ func (w *ClaimWriter) Renew(ctx context.Context, p storage.RenewParams) (storage
 		now, err := w.driver.Now(ctx)
 		return storage.RenewResult{Now: now}, err
 	}
+
+	// Merge the items that refer to the same claim. index maps each item to its merged renewal.
 	distinct := make([]storage.Renewal, 0, len(p.Items))
 	index := make([]int, len(p.Items))
 	seen := make(map[storage.HeldClaim]int, len(p.Items))
@@ -92,10 +95,12 @@ func (w *ClaimWriter) Renew(ctx context.Context, p storage.RenewParams) (storage
 			distinct = append(distinct, it)
 			seen[claim] = k
 		}
+
 		it.Checkpoint = distinct[k].Checkpoint.Then(it.Checkpoint)
 		distinct[k] = it
 		index[i] = k
 	}
+
 	res, err := resolve(ctx, w, renewals{}, distinct, p.LockWait)
 	if err == nil && len(distinct) < len(p.Items) {
 		res.Items = pick(res.Items, index)
@@ -110,10 +115,12 @@ func (w *ClaimWriter) ExplainLost(ctx context.Context, claims []storage.HeldClai
 	if len(lost) == 0 {
 		return res, nil
 	}
+
 	facts, now, err := w.driver.ClaimFacts(ctx, pick(claims, lost), false)
 	if err != nil {
 		return storage.RenewResult{}, err
 	}
+
 	for k, i := range lost {
 		if !facts[k].Held() {
 			res.Items[i] = facts[k].Renewed()
@@ -133,6 +140,7 @@ func (w *ClaimWriter) Settle(ctx context.Context, p storage.SettleParams) (stora
 		now, err := w.driver.Now(ctx)
 		return storage.SettleResult{Now: now}, err
 	}
+
 	var unkeyed, keyed, followUps []int
 	for i := range p.Items {
 		switch it := &p.Items[i]; {
@@ -144,10 +152,13 @@ func (w *ClaimWriter) Settle(ctx context.Context, p storage.SettleParams) (stora
 			unkeyed = append(unkeyed, i)
 		}
 	}
+
+	// If all items can share one transaction, there are no results to merge.
 	if max(len(unkeyed), len(keyed)) == len(p.Items) {
 		res, err := resolve(ctx, w, settlements{}, p.Items, p.LockWait)
 		return storage.SettleResult(res), err
 	}
+
 	c := &settleCall{writer: w, op: settlements{}, items: p.Items, timeout: p.LockWait}
 	c.out.Items = make([]storage.Settled, len(p.Items))
 	err := w.settleGroups(ctx, c, unkeyed, keyed)
@@ -157,13 +168,14 @@ func (w *ClaimWriter) Settle(ctx context.Context, p storage.SettleParams) (stora
 	if err != nil {
 		return storage.SettleResult{}, err
 	}
+
 	c.mark(c.undecided(), storage.ItemUnknown)
 	return storage.SettleResult(c.out), nil
 }
 
 // settleGroups settles two groups of items in concurrent transactions: those that are [Keyed] and
-// those that are not. If one transaction commits and the other rolls back,
-// settleGroups returns nil and leaves the rolled-back items without a status.
+// those that are not. If one transaction commits and the other rolls back, settleGroups returns nil
+// and leaves the rolled-back items without a status.
 func (w *ClaimWriter) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
 	var errs [2]error
 	var wg sync.WaitGroup
@@ -180,6 +192,7 @@ func (w *ClaimWriter) settleGroups(ctx context.Context, c *settleCall, unkeyed, 
 		})
 	}
 	wg.Wait()
+
 	err := worstError(errs[:])
 	if mayHaveCommitted(err) || len(c.undecided()) == len(c.items) {
 		return err
@@ -198,6 +211,7 @@ func (w *ClaimWriter) completeEach(ctx context.Context, c *settleCall, indexes [
 		if err == nil {
 			left, err = c.diagnose(ctx, left)
 		}
+
 		errs[i] = err
 		timedOut := c.timeout > 0 && errors.Is(err, storage.ErrLocked)
 		locked[i] = timedOut || (err == nil && len(left) > 0)
@@ -206,6 +220,7 @@ func (w *ClaimWriter) completeEach(ctx context.Context, c *settleCall, indexes [
 	if err == nil {
 		err = c.wait(ctx, slices.DeleteFunc(indexes, func(i int) bool { return !locked[i] }))
 	}
+
 	if err == nil && len(c.undecided()) == len(c.items) {
 		// No item has a result, so fail the whole call with one of the items' errors. If no item
 		// returned an error, ctx ended before any item started.

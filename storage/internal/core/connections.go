@@ -79,12 +79,14 @@ func (a *Acquirer[C]) Acquire(ctx context.Context) (conn C, err error) {
 			return conn, err
 		}
 	}
+
 	select {
 	case a.turn <- struct{}{}:
 		defer func() { <-a.turn }()
 	case <-ctx.Done():
 		return conn, ctx.Err()
 	}
+
 	// Poll until a connection is idle. If Get is called while none is idle, pgxpool and database/sql
 	// try to open a new connection instead of waiting.
 	for range (retry.Policy{Delay: time.Millisecond, JitterPercent: 10}).Attempts(ctx) {

@@ -183,6 +183,7 @@ func Count(ctx context.Context, c Counter, first *FirstPages, limit int64) (stor
 		if err != nil {
 			return st, err
 		}
+
 		n.ruleOutZero()
 		sum.add(&n.Tally)
 		st.Estimated |= n.partial | n.likely
@@ -190,6 +191,7 @@ func Count(ctx context.Context, c Counter, first *FirstPages, limit int64) (stor
 			st.Margin = n.margin
 		}
 	}
+
 	st.Ready = sum.Ready
 	st.Scheduled = sum.Scheduled
 	st.Retrying = sum.Retrying
@@ -209,6 +211,7 @@ func countTable(ctx context.Context, c Counter, table Part, first *Page, limit i
 	if first.Scanned < limit {
 		return n, nil
 	}
+
 	switch table {
 	case PartCompleted:
 		n.partial = storage.SetOf(storage.StatusCompleted)
@@ -224,11 +227,13 @@ func countTable(ctx context.Context, c Counter, table Part, first *Page, limit i
 		}
 		n.raise(&first.Tally)
 	}
+
 	extent, err := c.Extent(ctx, table)
 	if err != nil {
 		return n, err
 	}
 	n.landmarks = append(n.landmarks, first.FirstID, first.LastID, extent.FirstID, extent.LastID)
+
 	s := survey{c: c, table: table, limit: limit, counted: n, all: newSample(n.landmarks, limit)}
 	if table == PartLive {
 		s.maxMessages = extent.MaxMessages
@@ -251,25 +256,29 @@ func (s *survey) run(ctx context.Context) error {
 	if err := s.sample(ctx, s.limit); err != nil {
 		return err
 	}
-	// If few ids belong to the queue, the sample says little. Such a queue is usually small enough to
-	// count. So is one that may have reached a max_messages of this size.
+
+	// If few ids belong to the queue, the sample says little, but the queue is usually small enough
+	// to count. Also count a queue of that size if it may have reached max_messages.
 	rows := sparseFactor * s.limit
 	if s.estimate.low() < rows && (!s.all.conclusive(&s.estimate) || s.doubt() > 0) {
 		if err := s.count(ctx, rows); err != nil {
 			return err
 		}
 	}
+
 	// The doubt is the amount by which the queue could exceed max_messages (L3).
 	tolerance := s.maxMessages / 10
 	if s.doubt() <= tolerance {
 		return nil
 	}
+
 	if err := s.sample(ctx, denseFactor*s.limit); err != nil {
 		return err
 	}
 	if s.doubt() <= tolerance {
 		return nil
 	}
+
 	return s.count(ctx, s.maxMessages)
 }
 
@@ -322,6 +331,7 @@ func readFront(ctx context.Context, c Counter, priority int32, limit int64) (Pag
 func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ error) {
 	delayed := storage.SetOf(storage.StatusScheduled, storage.StatusRetrying)
 	leased := storage.SetOf(storage.StatusRunning, storage.StatusLeaseExpired)
+
 	for _, stage := range []Part{PartReady, PartDelayed, PartParked} {
 		priority := int64(math.MaxInt32)
 		rows := limit
@@ -332,6 +342,7 @@ func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ e
 				}
 				break
 			}
+
 			page, err := c.Page(ctx, stage, int32(priority), rows)
 			if err != nil {
 				return n, err
@@ -340,6 +351,7 @@ func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ e
 				n.add(&page.Tally)
 				break
 			}
+
 			leases := page.Running + page.LeaseExpired
 			if stage == PartReady && leases > 0 {
 				// The page may have ended among the leases of its last priority.
@@ -349,10 +361,12 @@ func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ e
 				}
 				page.raiseLeases(&front)
 			}
+
 			n.add(&page.Tally)
 			if i == 0 {
 				n.landmarks = append(n.landmarks, page.FirstID, page.LastID)
 			}
+
 			switch {
 			case stage == PartParked:
 				n.partial |= delayed | storage.SetOf(storage.StatusBlocked)
@@ -366,6 +380,7 @@ func countStages(ctx context.Context, c Counter, limit int64) (n tableCount, _ e
 				n.partial |= storage.SetOf(storage.StatusReady)
 				n.likely |= leased // an expired lease, for example, goes to the back (C9)
 			}
+
 			priority = page.NextPriority
 			rows = max(limit/10, 1)
 		}

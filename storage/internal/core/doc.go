@@ -4,7 +4,8 @@
 //
 //   - [Decide] gives the outcome of a settlement (Complete, Retry, DeadLetter or Release).
 //   - [Facts] explains why a claim is no longer held.
-//   - [ClaimWriter] runs Settle and Renew on top of a [ClaimDriver] and limits concurrent lock waits.
+//   - [ClaimWriter] runs Settle and Renew on top of a [ClaimDriver] and limits concurrent lock
+//     waits.
 //   - [PlanEnqueue] applies idempotency keys to a batch.
 //   - [Unchanged] decides whether a bulk operation may change a message that was listed earlier.
 //   - [RunTx] retries failed transactions.

@@ -14,15 +14,19 @@ import (
 )
 
 const (
-	// keysPerQueue is the least that reading a changed queue counts against the limit of a call.
+	// keysPerQueue is the minimum number of keys that a changed queue counts as against the limit
+	// of a call, because reading even an empty queue has a cost.
 	keysPerQueue = 20
 	// A group can have thousands of members to park or admit. The batches of keys therefore start
 	// small, and double up to maxKeyBatch while they contain no such group.
 	firstKeyBatch, maxKeyBatch = 16, 100
 )
 
-// HeadWait is the longest wake time of a key whose leased head must give way to an earlier message.
-// The end of the lease is not enough, because a renewal can shorten it without the key's lock (R1).
+// HeadWait limits how long SweepKeys waits before it examines an ordering key again, when an
+// earlier message should become the key's head but the current head is still leased. The earlier
+// message can take over once that lease ends. Waiting until the stored end of the lease could take
+// too long, because a renewal can shorten the lease without locking the key or changing its wake
+// time.
 const HeadWait = time.Second
 
 // WokenKeys is the result of [KeyDriver.Woken].
@@ -53,6 +57,7 @@ type WakeRound struct {
 func (r *WakeRound) Continues(now, first time.Time, full bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.began = Earlier(r.began, now)
 	if full && !first.After(r.began) {
 		return true
@@ -123,7 +128,8 @@ type DueKeys struct {
 	round       WakeRound
 }
 
-// Sweep returns an error other than a [storage.StepError] only if it has done nothing.
+// Sweep repairs the keys whose wake time has passed, the groups in p.Claimed, and the keys of
+// changed queues. It returns an error other than a [storage.StepError] only if it has done nothing.
 func (d *DueKeys) Sweep(ctx context.Context, driver KeyDriver, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	s := keySweep{driver: driver, limit: max(p.Limit, 1)}
 	woken, err := driver.Woken(ctx, s.limit)
@@ -132,6 +138,7 @@ func (d *DueKeys) Sweep(ctx context.Context, driver KeyDriver, p storage.SweepKe
 	}
 	s.out.Now = woken.Now
 	s.out.NextWake = woken.Next
+
 	errs := []error{
 		keysError(0, s.repairWoken(ctx, woken, &d.round)),
 		keysError(0, s.repairClaimed(ctx, p.Claimed)),
@@ -170,6 +177,7 @@ func (s *keySweep) repair(ctx context.Context, ids []int64) (RepairedKeys, error
 	if len(ids) == 0 {
 		return RepairedKeys{}, nil
 	}
+
 	res, err := s.driver.Repair(ctx, ids)
 	s.out.Ready = Union(s.out.Ready, res.Ready...)
 	s.out.More = s.out.More || res.More
@@ -182,13 +190,14 @@ func (s *keySweep) repairWoken(ctx context.Context, woken WokenKeys, round *Wake
 	full := len(keys) == s.limit
 	continues := round.Continues(woken.Now, woken.First, full)
 	if full {
-		// The earliest keys may all belong to one queue.
+		// The earliest keys may all belong to one queue, so add keys from every queue.
 		others, err := s.driver.WokenByQueue(ctx, s.out.Now, s.limit)
 		if err != nil {
 			return err
 		}
 		keys = append(keys, others...)
 	}
+
 	for _, batch := range keyBatches(inTurns(keys)) {
 		res, err := s.repair(ctx, Map(batch, func(k QueueKey) int64 { return k.KeyID }))
 		if err != nil {
@@ -213,6 +222,7 @@ func inTurns(keys []QueueKey) (distinct []QueueKey) {
 			distinct = append(distinct, k)
 		}
 	}
+
 	slices.SortStableFunc(distinct, func(a, b QueueKey) int { return cmp.Compare(turn[a.KeyID], turn[b.KeyID]) })
 	return distinct
 }
@@ -228,11 +238,13 @@ func (s *keySweep) repairOutdated(ctx context.Context, keys []QueueKey) (all, mo
 			blocked = append(blocked, k.KeyID)
 		}
 	}
+
 	if len(groups) > 0 {
 		if groups, err = s.driver.OutdatedGroups(ctx, groups); err != nil {
 			return false, false, err
 		}
 	}
+
 	res, err := s.repair(ctx, slices.Concat(groups, blocked))
 	return err == nil && res.Locked == len(groups)+len(blocked), res.More, err
 }
@@ -241,6 +253,7 @@ func (s *keySweep) repairClaimed(ctx context.Context, claimed []storage.GroupRef
 	if len(claimed) == 0 {
 		return nil
 	}
+
 	keys, err := s.driver.ClaimedGroups(ctx, Map(claimed, func(g storage.GroupRef) Key {
 		return Key{QueueID: g.QueueID, Name: storage.GroupPrefix + g.Name}
 	}))
@@ -248,6 +261,7 @@ func (s *keySweep) repairClaimed(ctx context.Context, claimed []storage.GroupRef
 		s.out.Retry = claimed
 		return err
 	}
+
 	more := false
 	for _, batch := range keyBatches(keys) {
 		all := false
@@ -257,6 +271,7 @@ func (s *keySweep) repairClaimed(ctx context.Context, claimed []storage.GroupRef
 		if all {
 			continue
 		}
+
 		for _, k := range batch {
 			name := strings.TrimPrefix(k.Name, storage.GroupPrefix)
 			s.out.Retry = append(s.out.Retry, storage.GroupRef{QueueID: k.QueueID, Name: name})
@@ -271,8 +286,10 @@ func (s *keySweep) applyChanges(ctx context.Context, last *atomic.Int64) error {
 	if err != nil {
 		return keysError(0, err)
 	}
+
 	slices.SortFunc(queues, func(a, b ChangedQueue) int { return cmp.Compare(a.QueueID, b.QueueID) })
 	first := max(slices.IndexFunc(queues, func(q ChangedQueue) bool { return q.QueueID > last.Load() }), 0)
+
 	var (
 		errs []error
 		done int
@@ -282,6 +299,7 @@ func (s *keySweep) applyChanges(ctx context.Context, last *atomic.Int64) error {
 			s.out.More = true
 			break
 		}
+
 		last.Store(q.QueueID)
 		n, err := s.applyChange(ctx, q)
 		done += n
@@ -297,6 +315,7 @@ func (s *keySweep) applyChange(ctx context.Context, q ChangedQueue) (int, error)
 	if err != nil {
 		return 0, err
 	}
+
 	var (
 		n    int
 		more bool
@@ -315,12 +334,14 @@ func (s *keySweep) applyChange(ctx context.Context, q ChangedQueue) (int, error)
 	if n == 0 && !all {
 		return 0, err // a later call starts at the same key
 	}
+
 	if n == len(keys) && n < s.limit {
 		q.After = ""
 	}
 	if err := errors.Join(err, s.driver.Advance(ctx, q)); err != nil {
 		return 0, err
 	}
+
 	s.out.More = s.out.More || q.After != ""
 	if more {
 		return s.limit, nil

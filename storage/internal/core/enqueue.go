@@ -70,6 +70,7 @@ type EnqueuePlan struct {
 func PlanEnqueue(messages []storage.NewMessage, owner func(i int, k Key) KeyOwner) EnqueuePlan {
 	p := EnqueuePlan{Items: make([]storage.Enqueued, len(messages)), New: make([]int, 0, len(messages)), duplicates: map[int][]int{}}
 	taken := make(map[Key]int)
+
 	for i := range messages {
 		m := &messages[i]
 		k := Key{m.QueueID, m.IdempotencyKey}
@@ -88,6 +89,7 @@ func PlanEnqueue(messages []storage.NewMessage, owner func(i int, k Key) KeyOwne
 				p.New = append(p.New, i)
 				continue
 			}
+
 			p.Items[i] = storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: storage.Ref{QueueID: m.QueueID, Position: o.Position, Created: o.Created}, State: o.State}
 			if !bytes.Equal(o.Hash, m.ContentHash[:]) {
 				p.Items[i].Status = storage.EnqueueKeyReused
@@ -115,6 +117,7 @@ func AddFollowUps(res *storage.Settled, items []storage.Enqueued) (ready []int64
 			*res = storage.Settled{Status: status, Refused: i}
 			return nil
 		}
+
 		res.FollowUps = append(res.FollowUps, e.Ref)
 		res.ReplacedQueues = AddReplaced(res.ReplacedQueues, e.Ref.QueueID, e.Replaced)
 		res.Duplicates = append(res.Duplicates, e.Status == storage.EnqueueDuplicate)

@@ -82,6 +82,7 @@ type sample []stratum
 // from a landmark, so a flood is measured as well after a long gap as without one.
 func newSample(landmarks []int64, narrowest int64) (all sample) {
 	landmarks = slices.DeleteFunc(slices.Sorted(slices.Values(landmarks)), func(id int64) bool { return id == 0 })
+
 	var cuts []int64
 	for i, id := range landmarks {
 		if i == len(landmarks)-1 {
@@ -94,6 +95,7 @@ func newSample(landmarks []int64, narrowest int64) (all sample) {
 			cuts = append(cuts, id+distance, next-distance)
 		}
 	}
+
 	slices.Sort(cuts)
 	cuts = slices.Compact(cuts)
 	for i := 1; i < len(cuts); i++ {
@@ -109,6 +111,7 @@ func (all sample) take(ctx context.Context, c Counter, table Part, limit int64) 
 	if err != nil {
 		return err
 	}
+
 	var widths, errors float64
 	for i := range all {
 		if s := &all[i]; s.imprecise() {
@@ -116,6 +119,7 @@ func (all sample) take(ctx context.Context, c Counter, table Part, limit int64) 
 			errors += s.knownError()
 		}
 	}
+
 	return all.probe(ctx, c, table, func(s *stratum) int64 {
 		if !s.imprecise() {
 			return 0
@@ -137,6 +141,7 @@ func (all sample) probe(ctx context.Context, c Counter, table Part, wanted func(
 		if n == 0 {
 			continue
 		}
+
 		if s.probes+n >= s.width { // count the stratum instead
 			*s = stratum{first: s.first, width: s.width}
 			n = s.width
@@ -148,6 +153,7 @@ func (all sample) probe(ctx context.Context, c Counter, table Part, wanted func(
 	if len(probed) == 0 {
 		return nil
 	}
+
 	found, err := c.Sample(ctx, table, ids)
 	for i := range found {
 		probed[i].found.add(&found[i])
@@ -168,6 +174,7 @@ func (all sample) sum(statuses storage.StatusSet) (n, margin int64) {
 				hits += found
 			}
 		}
+
 		if hits > 0 {
 			sum += float64(hits) * s.weight()
 			variance += s.variance(hits)
@@ -183,8 +190,9 @@ func (all sample) estimate(counted *tableCount) tableCount {
 	for _, status := range countedStatuses() {
 		n, margin := all.sum(storage.SetOf(status))
 		have := out.number(status)
-		// A number that seemed complete changes only on clear evidence, such as that of many expired
-		// leases behind the front.
+		// A count that seemed complete is raised only if the sample exceeds it by more than the
+		// margin of error. That happens, for example, if many expired leases lie beyond the rows
+		// that were counted.
 		exceedsPartial := counted.partial.Has(status) && n > *have
 		clearlyExceeds := n-margin > *have
 		if exceedsPartial || clearlyExceeds {
@@ -192,9 +200,11 @@ func (all sample) estimate(counted *tableCount) tableCount {
 			raised |= storage.SetOf(status)
 		}
 	}
+
 	for i := range all {
 		out.addSeen(&all[i].found)
 	}
+
 	_, margin := all.sum(raised)
 	out.partial |= raised
 	out.margin = min(margin, out.total()-counted.total())

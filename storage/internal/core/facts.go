@@ -57,6 +57,7 @@ func (f *Facts) Settled(action storage.Action) storage.Settled {
 	if rec.Action == 0 && f.TokenMatches {
 		rec = f.Row
 	}
+
 	switch {
 	case rec.Action == 0 && !f.Found:
 		return storage.Settled{Status: storage.ItemNotFound}
@@ -67,6 +68,7 @@ func (f *Facts) Settled(action storage.Action) storage.Settled {
 	case rec.Action != action:
 		return storage.Settled{Status: storage.ItemSettled, Outcome: rec.Outcome}
 	}
+
 	return storage.Settled{
 		Status: storage.ItemAlreadySettled, Outcome: rec.Outcome, DeadReason: rec.DeadReason,
 		SettleTime: rec.SettleTime, AvailableTime: rec.AvailableTime, FollowUps: rec.FollowUps,

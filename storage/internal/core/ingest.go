@@ -90,6 +90,7 @@ func Ingest(ctx context.Context, d IngestDriver, turns *IngestTurns, p storage.I
 		queue:   func(r storage.Incoming) string { return r.Queue },
 		process: func(rows []storage.Incoming, crowded bool) (bool, error) { return in.process(ctx, rows, crowded) },
 	}
+
 	var (
 		unread bool
 		err    error
@@ -99,6 +100,7 @@ func Ingest(ctx context.Context, d IngestDriver, turns *IngestTurns, p storage.I
 	} else {
 		unread, err = in.ingestSelected(ctx)
 	}
+
 	unread = unread || in.deferred
 	in.out.More = unread && in.done() > 0 && !stopsJob(err)
 	in.out.Left = in.out.Left || unread
@@ -151,6 +153,7 @@ func (in *ingester) list(ctx context.Context, turn Turn[string]) ([]storage.Inco
 		}
 		return in.d.ListIncoming(ctx, in.p.Rows)
 	}
+
 	rows, err := read()
 	if err != nil {
 		return rows, err
@@ -158,7 +161,8 @@ func (in *ingester) list(ctx context.Context, turn Turn[string]) ([]storage.Inco
 	if in.creationLocked {
 		return rows, nil
 	}
-	// The home queues of batches are examined once the rows' own queues exist.
+
+	// Create the rows' own queues first, and then the home queues of their batches.
 	changed := in.createQueues(ctx, rows, ownQueue())
 	if changed {
 		// List again, because creating a queue retries its refused rows, which come first.
@@ -166,19 +170,23 @@ func (in *ingester) list(ctx context.Context, turn Turn[string]) ([]storage.Inco
 			return rows, err
 		}
 	}
+
 	refused := in.out.Refused
 	if !in.creationLocked && (in.createQueues(ctx, rows, homeQueue()) || in.out.Refused > refused) {
 		// A refused row that stayed on the page would hold up its ordering key.
 		changed = true
 		rows, err = read()
 	}
+
 	in.out.Left = in.out.Left || (changed && slices.ContainsFunc(rows, lacksQueue))
 	return rows, err
 }
 
-// process implements line.process.
+// process ingests a page, and reports whether the call has made progress. If one queue fills the
+// page and most of its rows cannot move, process also tries the rows behind them.
 func (in *ingester) process(ctx context.Context, rows []storage.Incoming, crowded bool) (progress bool, err error) {
 	in.movePage(ctx, rows)
+
 	lister, hasKeyLocks := in.d.(KeyLister)
 	mostlyStuck := len(in.stopped) > 0 && 2*in.done() < len(rows)
 	if hasKeyLocks && crowded && mostlyStuck && in.worthTrying(rows[0]) {
@@ -204,6 +212,7 @@ func (in *ingester) passLockedKeys(ctx context.Context, lister KeyLister, queue 
 	}
 	clear(in.stopped)
 	in.movePage(ctx, rows)
+
 	saved, _ := in.turns.keys.LoadAndDelete(queue)
 	after, _ := saved.(string)
 	for range keyPages {
@@ -215,6 +224,7 @@ func (in *ingester) passLockedKeys(ctx context.Context, lister KeyLister, queue 
 			in.movePage(ctx, rows)
 			return nil
 		}
+
 		rows, after = trimPage(rows, func(r storage.Incoming) string { return r.OrderingKey })
 		before := in.done()
 		in.movePage(ctx, rows)
@@ -222,6 +232,7 @@ func (in *ingester) passLockedKeys(ctx context.Context, lister KeyLister, queue 
 			break
 		}
 	}
+
 	in.turns.keys.Store(queue, after)
 	return nil
 }
@@ -230,6 +241,7 @@ func (in *ingester) passLockedKeys(ctx context.Context, lister KeyLister, queue 
 func (in *ingester) movePage(ctx context.Context, rows []storage.Incoming) {
 	rows = in.admit(ctx, rows)
 	slices.SortStableFunc(rows, func(a, b storage.Incoming) int { return cmp.Compare(a.Seq, b.Seq) })
+
 	// Rows without an ordering key go first and separately, so that a locked key cannot delay them.
 	unordered, ordered := partition(rows, func(r storage.Incoming) bool { return r.OrderingKey == "" })
 	for _, part := range [][]storage.Incoming{unordered, ordered} {
@@ -237,6 +249,7 @@ func (in *ingester) movePage(ctx context.Context, rows []storage.Incoming) {
 		for batch := range Batches(part, ingestRows, func(r *storage.Incoming) int64 { return r.PayloadBytes }) {
 			now, later := partition(batch, func(r storage.Incoming) bool { return moved[r.QueueID] < TxBytes })
 			in.deferred = in.deferred || len(later) > 0
+
 			before := in.done()
 			in.move(ctx, now)
 			if in.done() == before {
@@ -281,6 +294,7 @@ func (in *ingester) createQueues(ctx context.Context, rows []storage.Incoming, n
 		_, absent := needed.missing(r)
 		return absent && in.invalid(r) == ""
 	})
+
 	for len(missing) > 0 {
 		name, _ := needed.missing(missing[0])
 		var own []storage.Incoming
@@ -288,10 +302,12 @@ func (in *ingester) createQueues(ctx context.Context, rows []storage.Incoming, n
 			other, _ := needed.missing(r)
 			return other == name && r.Queue == missing[0].Queue
 		})
+
 		if in.p.NewQueue == nil {
 			in.refuse(ctx, own, "the "+needed.role+" does not exist, and the server does not create queues; create it")
 			continue
 		}
+
 		switch q, err := in.d.CreateQueue(ctx, name, *in.p.NewQueue, in.p.MaxQueues); {
 		case err == nil:
 			in.out.Created = append(in.out.Created, q)
@@ -335,6 +351,7 @@ func (in *ingester) refuseInvalid(ctx context.Context, rows []storage.Incoming) 
 			invalid[c] = append(invalid[c], r)
 		}
 	}
+
 	for c, own := range invalid {
 		in.refuse(ctx, own, c.reason)
 	}
@@ -378,6 +395,7 @@ func (in *ingester) leave(rows []storage.Incoming, err error) {
 		err = stepError("ingest", rows[0].QueueID, err)
 	}
 	in.errs = append(in.errs, err)
+
 	for _, r := range rows {
 		if r.OrderingKey != "" {
 			in.stopped[keyOf(r)] = true
@@ -395,6 +413,7 @@ func (in *ingester) move(ctx context.Context, batch []storage.Incoming) {
 	if len(batch) == 0 {
 		return
 	}
+
 	res, err := in.d.MoveIncoming(ctx, batch)
 	first := batch[0]
 	half := len(batch) / 2
@@ -425,6 +444,7 @@ func (in *ingester) move(ctx context.Context, batch []storage.Incoming) {
 		a, b = partition(batch, func(r storage.Incoming) bool { return r.QueueID == first.QueueID })
 		in.failed[first.QueueID] = len(b) == 0
 	}
+
 	if len(b) == 0 {
 		in.leave(batch, err)
 		return
@@ -442,11 +462,13 @@ func splitByKey(rows []storage.Incoming) (a, b []storage.Incoming) {
 		group string
 		batch storage.BatchRef
 	}
+
 	keyed := func(r storage.Incoming) bool { return r.OrderingKey != "" || r.GroupKey != "" || r.Batch.Key != "" }
 	if !slices.ContainsFunc(rows, keyed) {
 		half := (len(rows) + 1) / 2
 		return rows[:half], rows[half:]
 	}
+
 	index := map[lock]int{}
 	return partition(rows, func(r storage.Incoming) bool {
 		l := lock{key: keyOf(r)}
@@ -483,6 +505,7 @@ func ResolveRefused(ctx context.Context, d IngestDriver, p storage.RefusedParams
 	if len(rows) == 0 {
 		return out, nil
 	}
+
 	if len(rows) >= p.Rows.Limit {
 		out.Next = rows[len(rows)-1].Seq
 	}

@@ -125,11 +125,13 @@ func (g Lister) List(ctx context.Context, p storage.ListMessagesParams) (storage
 	if p.Before <= 0 {
 		l.rest.Before = math.MaxInt64
 	}
+
 	l.params.Limit = min(max(p.Limit, 1), math.MaxInt32)
 	l.params.Refs = nil
 	for _, ref := range p.Refs {
 		l.refs[ref] = true
 	}
+
 	if l.filter.Statuses == 0 || l.rest.After >= l.rest.Before {
 		return storage.ListMessagesResult{}, nil
 	}
@@ -146,10 +148,12 @@ func (l *listing) run(ctx context.Context) error {
 	if l.params.NeedsPayload() {
 		maxRows = min(maxRows, payloadScanRows)
 	}
+
 	requested := l.requested()
 	if len(l.refs) > 0 && len(requested) == 0 {
 		return nil
 	}
+
 	for rows := max(l.params.Limit+1, firstWindowRows); ; rows *= 4 {
 		rows = min(rows, maxRows)
 		w := l.rest
@@ -159,6 +163,7 @@ func (l *listing) run(ctx context.Context) error {
 		if len(requested) > 0 {
 			w.EndAt(w.Positions[rows-1])
 		}
+
 		candidates, err := l.find(ctx, &w)
 		if err != nil {
 			return err
@@ -169,6 +174,7 @@ func (l *listing) run(ctx context.Context) error {
 		if l.page.Next != 0 || w.last() == l.rest.last() {
 			return nil
 		}
+
 		if l.params.Bounded {
 			maxRows -= rows
 		}
@@ -213,11 +219,13 @@ func (l *listing) examine(ctx context.Context, candidates []Candidate) error {
 		}
 		return c.Bytes
 	}
+
 	for len(candidates) > 0 {
 		// One match beyond the limit shows that there is a next page.
 		wanted := l.params.Limit + 1 - len(l.page.Messages)
 		batch := candidates[:Fit(candidates, min(max(wanted, l.misses), fetchRows), fetchBytes, size)]
 		candidates = candidates[len(batch):]
+
 		positions := make([]int64, len(batch))
 		for i := range batch {
 			positions[i] = batch[i].Position
@@ -226,6 +234,7 @@ func (l *listing) examine(ctx context.Context, candidates []Candidate) error {
 		if err := l.fetch(ctx, positions); err != nil {
 			return err
 		}
+
 		if limit := l.params.Limit; len(l.page.Messages) > limit {
 			l.page.Messages = slices.Delete(l.page.Messages, limit, len(l.page.Messages))
 			l.page.Next = l.page.Messages[limit-1].Ref.Position
@@ -249,11 +258,13 @@ func (l *listing) fetch(ctx context.Context, positions []int64) error {
 	if len(messages) == 0 {
 		return nil
 	}
+
 	// A page has one time, which may have changed the status of the messages fetched earlier.
 	l.page.Now = now
 	l.page.Messages = slices.DeleteFunc(l.page.Messages, func(m storage.Message) bool {
 		return !l.filter.Statuses.Has(m.StatusAt(now))
 	})
+
 	slices.SortFunc(messages, func(a, b storage.Message) int { return l.rest.Compare(a.Ref.Position, b.Ref.Position) })
 	for i := range messages {
 		m := &messages[i]

@@ -40,6 +40,7 @@ func (l limiter) each(ctx context.Context, indexes []int, f func(int) error) err
 		case <-ctx.Done():
 		}
 	}
+
 	wg.Wait()
 	return worstError(errs)
 }
@@ -87,6 +88,7 @@ func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.
 	if !errors.Is(err, storage.ErrLocked) || time.Until(deadline) < policy.Delay {
 		return err
 	}
+
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	for range policy.Retries(ctx) {

@@ -56,6 +56,7 @@ func NetworkCause(err error, tlsAdvice string) error {
 	op, isOp := errors.AsType[*net.OpError](err)
 	_, isTLS := errors.AsType[*tls.CertificateVerificationError](err)
 	handshake := tlsFailure.FindString(fmt.Sprint(err))
+
 	switch {
 	case isDNS && dns.IsNotFound:
 		err = errors.New("no such host")
@@ -85,5 +86,6 @@ func NetworkCause(err error, tlsAdvice string) error {
 	default:
 		return nil
 	}
+
 	return fmt.Errorf("connection failed: %w", err)
 }

@@ -72,6 +72,7 @@ func newPrefilter(p *storage.ListMessagesParams) Prefilter {
 		Words:         needles(p.Search.Words),
 		SearchPayload: p.Search.Payload,
 	}
+
 	if !slices.ContainsFunc(p.ReasonCodes, func(code string) bool { return textOrNone(code) == "" }) {
 		f.ReasonCodes = p.ReasonCodes
 	}
@@ -79,6 +80,7 @@ func newPrefilter(p *storage.ListMessagesParams) Prefilter {
 	if p.PayloadContains != "" {
 		f.PayloadContains = []byte(p.PayloadContains)
 	}
+
 	switch {
 	case p.Payload || p.NeedsPayload():
 		f.Content = WholeContent
@@ -101,6 +103,7 @@ func (f *Prefilter) AttributeTexts() []string {
 func possibleStatuses(p *storage.ListMessagesParams) StatusSet {
 	onlyDead := p.ErrorGroup != "" || (len(p.DeadReasons) > 0 && !slices.Contains(p.DeadReasons, storage.DeadReasonNone))
 	onlyFinished := !p.MinFinishTime.IsZero() || !p.MaxFinishTime.IsZero()
+
 	var set StatusSet
 	for _, status := range storage.Statuses() {
 		state := status.State()
@@ -150,6 +153,7 @@ func needles(words []string) []string {
 			parts = append(parts, strings.ToLower(part[:min(len(part), maxNeedleBytes)]))
 		}
 	}
+
 	weight := func(part string) int {
 		if strings.ContainsAny(part, "0123456789") {
 			return maxNeedleBytes + len(part)

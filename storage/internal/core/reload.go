@@ -29,6 +29,7 @@ func NewReloader[T any](first T, url string, current func() string, parse func(u
 // Get returns the current settings or, if they are unusable, the last usable ones.
 func (r *Reloader[T]) Get() T {
 	settings, err := r.parse(r.url())
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil {

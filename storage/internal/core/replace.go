@@ -53,12 +53,14 @@ func Replace(flow storage.Flow, ready, now time.Time, old []Replaced) Replacemen
 			r.Flow.First = first
 		}
 	}
+
 	if r.Flow.First != 0 && flow.MaxDelayMillis > 0 {
 		limit := time.UnixMicro(r.Flow.First).UTC().Add(time.Duration(flow.MaxDelayMillis) * time.Millisecond)
 		if limit.Before(ready) {
 			r.ReadyTime = Later(limit, now)
 		}
 	}
+
 	// If every replacement went to the end of the line, a key that changes often would never reach
 	// the front of a backlog.
 	for _, m := range old {

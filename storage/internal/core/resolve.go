@@ -47,6 +47,7 @@ func resolve[I, R any](ctx context.Context, w *ClaimWriter, op operation[I, R], 
 	if err != nil {
 		return result[R]{}, err
 	}
+
 	c := &call[I, R]{writer: w, op: op, items: items, timeout: timeout, out: first}
 	locked, err := c.diagnose(ctx, c.undecided())
 	if err != nil && len(locked) < len(items) {
@@ -61,6 +62,7 @@ func resolve[I, R any](ctx context.Context, w *ClaimWriter, op operation[I, R], 
 	if len(locked) == 0 {
 		return c.out, nil
 	}
+
 	if locked, err = c.retryLocked(ctx, locked); err == nil {
 		err = c.wait(ctx, locked)
 	}
@@ -83,11 +85,13 @@ func (c *call[I, R]) diagnose(ctx context.Context, indexes []int) ([]int, error)
 	if len(indexes) == 0 {
 		return nil, nil
 	}
+
 	_, settling := any(c.op).(settlements)
 	facts, now, err := c.writer.driver.ClaimFacts(ctx, Map(indexes, func(i int) storage.HeldClaim { return c.op.claim(&c.items[i]) }), settling)
 	if err != nil {
 		return indexes, err
 	}
+
 	res := result[R]{Items: make([]R, len(indexes)), Now: now}
 	for k, i := range indexes {
 		if !facts[k].Held() {
@@ -109,6 +113,7 @@ func (c *call[I, R]) retryLocked(ctx context.Context, locked []int) (_ []int, er
 	if policy.MaxRetries == 0 || len(locked) < config.MinRetryRows {
 		return locked, nil
 	}
+
 	for range policy.Retries(ctx) {
 		if locked, err = c.try(ctx, locked, false); err != nil {
 			break
@@ -129,12 +134,14 @@ func (c *call[I, R]) wait(ctx context.Context, locked []int) error {
 		c.mark(locked, storage.ItemLocked)
 		return nil
 	}
+
 	waitCtx, cancel := context.WithTimeout(ctx, MaxRowWait)
 	defer cancel()
 	err := c.writer.lockWaits.each(waitCtx, locked, func(i int) error { return ignoreUnavailable(c.waitOne(waitCtx, i)) })
 	if err != nil {
 		return err
 	}
+
 	locked, _ = c.diagnose(ctx, slices.DeleteFunc(locked, c.decided))
 	c.mark(locked, storage.ItemUnknown)
 	return nil
@@ -145,6 +152,7 @@ func (c *call[I, R]) waitOne(ctx context.Context, i int) error {
 		_, err := c.try(ctx, []int{i}, true)
 		return err
 	}
+
 	return c.writer.WhenUnlocked(ctx, c.op.claim(&c.items[i]).Ref, func() (bool, error) {
 		left, err := c.try(ctx, []int{i}, false)
 		if err == nil {
@@ -159,6 +167,7 @@ func (c *call[I, R]) waitOne(ctx context.Context, i int) error {
 func (c *call[I, R]) merge(indexes []int, res result[R]) (left []int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.out.Ready = Union(c.out.Ready, res.Ready...)
 	c.out.Now = Later(c.out.Now, res.Now)
 	for k, i := range indexes {
@@ -200,6 +209,7 @@ func (settlements) try(ctx context.Context, d ClaimDriver, items []storage.Settl
 		}
 		return result[storage.Settled](res), err
 	}
+
 	res, err := d.TrySettle(ctx, items, mode)
 	return result[storage.Settled](res), err
 }

@@ -93,22 +93,26 @@ func (r *Retention) Retain(ctx context.Context, p storage.RetainParams) (out sto
 	if out.Now, err = r.Now(ctx); err != nil {
 		return out, err
 	}
+
 	if !r.mu.TryLock() {
 		return out, nil
 	}
 	defer r.mu.Unlock()
+
 	if len(r.tasks) == 0 || out.Now.Sub(r.searched).Abs() >= searchInterval {
 		r.searched = out.Now
 		for k := range RowKinds {
 			r.schedule(retentionTask{kind: k})
 		}
 	}
+
 	var errs []error
 	limit := max(p.Limit, 1)
 	for n := 0; n < retentionTasks && len(r.tasks) > 0 && out.Deleted < limit && ctx.Err() == nil; n++ {
 		t := r.tasks[0]
 		r.tasks = r.tasks[1:]
 		delete(r.pending, t)
+
 		deleted := 0
 		if t.queueID == 0 {
 			err = r.search(ctx, t.kind, p.SearchPause)
@@ -118,6 +122,7 @@ func (r *Retention) Retain(ctx context.Context, p storage.RetainParams) (out sto
 		out.Deleted += deleted
 		errs = append(errs, stepError(t.kind.String(), t.queueID, err))
 	}
+
 	out.More = len(r.tasks) > 0
 	return out, errors.Join(errs...)
 }
@@ -146,6 +151,7 @@ func (r *Retention) search(ctx context.Context, k RowKind, pause int) (err error
 		st.searchTook = time.Since(began)
 		st.searchEnd = began.Add(st.searchTook)
 	}
+
 	for id := range st.cursors {
 		r.schedule(retentionTask{k, id})
 	}
@@ -158,11 +164,13 @@ func (r *Retention) deleteBatch(ctx context.Context, t retentionTask, limit int)
 	if !ok {
 		return 0, nil // a later search found no expired rows in this queue
 	}
+
 	b, err := r.Delete(ctx, t.kind, t.queueID, from, limit)
 	if err != nil {
 		return 0, err
 	}
 	cursors[t.queueID] = Later(from, b.Last)
+
 	// A batch can reach its limit and still delete nothing, if other transactions have locked the
 	// idempotency keys of all its rows. In that case, skip the queue until the next search.
 	if b.More && b.Rows > 0 {

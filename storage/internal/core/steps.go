@@ -48,6 +48,7 @@ func IsolateQueues[T any](step string, rows []T, queueID func(T) int64, run func
 	if err == nil || affectsAllQueues(err) {
 		return err
 	}
+
 	var errs []error
 	for _, id := range Union(nil, Map(rows, queueID)...) {
 		own := slices.DeleteFunc(slices.Clone(rows), func(r T) bool { return queueID(r) != id })

@@ -32,6 +32,7 @@ func SweepTurn(p storage.SweepParams, found []storage.SweepCursor, read ReadDue)
 	if len(line) == 0 {
 		return nil, nil, nil
 	}
+
 	limit := max(p.Limit, 1)
 	queues := min(len(line), limit, maxSweptQueues)
 	share := limit / queues
@@ -39,6 +40,7 @@ func SweepTurn(p storage.SweepParams, found []storage.SweepCursor, read ReadDue)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	next = append(next, line[queues:]...)
 	taken := map[int64]int{}
 	for _, m := range due {

@@ -48,6 +48,7 @@ func (l line[Q, R]) serve(ctx context.Context, turns *Turns[Q]) (progress, unrea
 	if saved := turns.next.Load(); saved != nil {
 		turn = *saved
 	}
+
 	for fromStart := false; ; {
 		fromStart = fromStart || !turn.ByQueue
 		rows, err := l.list(turn)
@@ -55,11 +56,13 @@ func (l line[Q, R]) serve(ctx context.Context, turns *Turns[Q]) (progress, unrea
 			turns.next.Store(nil)
 			return false, true, errors.Join(append(errs, err)...)
 		}
+
 		next := Turn[Q]{ByQueue: len(rows) >= l.limit}
 		if turn.ByQueue && next.ByQueue {
 			rows, next.After = trimPage(rows, l.queue)
 		}
 		turns.next.Store(&next) // first, so that a page that times out loses its turn
+
 		progress, err = l.process(rows, turn.ByQueue && len(rows) >= l.limit)
 		errs = append(errs, err)
 		allHadTurn := fromStart && !next.ByQueue
@@ -117,6 +120,7 @@ func (m Marks[M]) ApplyInTurns(ctx context.Context, turns *Turns[int64], limit i
 			return progress, err
 		},
 	}
+
 	progress, unread, err := l.serve(ctx, turns)
 	return progress && unread && !stopsJob(err), err
 }

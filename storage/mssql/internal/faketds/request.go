@@ -58,6 +58,7 @@ func (s *scanner) double() uint64 { return binary.LittleEndian.Uint64(s.take(8))
 func parse(m message) (Request, error) {
 	r := Request{Reset: m.reset}
 	s := &scanner{data: m.data}
+
 	switch m.kind {
 	case packetLogin:
 		r.Kind = Login
@@ -69,6 +70,7 @@ func parse(m message) (Request, error) {
 			length := int(binary.LittleEndian.Uint16(at[2:]))
 			return fromUCS2(s.data[offset : offset+2*length])
 		}
+
 		r.User = field(1)
 		r.Text = field(8)
 		return r, nil
@@ -123,6 +125,7 @@ func parseRPC(s *scanner, r Request) (Request, error) {
 		r.Procedure = fromUCS2(s.take(2 * int(n)))
 	}
 	s.short() // skip the option flags
+
 	for s.err == nil && len(s.data) > 0 {
 		p := Param{Name: fromUCS2(s.take(2 * int(s.byte())))}
 		if p.Name != "" {
@@ -135,6 +138,7 @@ func parseRPC(s *scanner, r Request) (Request, error) {
 	if s.err != nil {
 		return r, s.err
 	}
+
 	if r.Procedure != "sp_executesql" && r.Procedure != ExecuteSQL {
 		return r, nil
 	}
@@ -174,6 +178,7 @@ func value(s *scanner) (string, any) {
 		case 8:
 			name = "bigint"
 		}
+
 		raw := s.take(int(s.byte()))
 		switch len(raw) {
 		case 0:

@@ -127,6 +127,7 @@ func (c *connection) reply(r Request, a Response) error {
 				c.mu.Unlock()
 				return nil
 			}
+
 			var out []byte
 			if a.RolledBack && c.tran != 0 {
 				out = transaction(changeRollback, c.tran)
@@ -138,6 +139,7 @@ func (c *connection) reply(r Request, a Response) error {
 			return c.write(append(out, done(tokenDone, doneAttention, 0)...))
 		}
 	}
+
 	if a.Drop {
 		return errDropped
 	}
@@ -175,6 +177,7 @@ func (c *connection) tokens(r Request, a Response) []byte {
 	if r.Kind == RPC {
 		between, last = tokenDoneInProc, tokenDoneProc
 	}
+
 	for _, set := range a.Sets {
 		out = append(out, set.tokens()...)
 		out = append(out, done(between, doneMore|doneCount, len(set.Rows))...)
@@ -186,6 +189,7 @@ func (c *connection) tokens(r Request, a Response) []byte {
 		out = append(out, transaction(changeRollback, c.tran)...)
 		c.tran = 0
 	}
+
 	for i, set := range a.More {
 		if i == 0 {
 			out = append(out, done(between, doneMore|doneError, 0)...)
@@ -193,6 +197,7 @@ func (c *connection) tokens(r Request, a Response) []byte {
 		out = append(out, set.tokens()...)
 		out = append(out, done(between, doneMore|doneCount, len(set.Rows))...)
 	}
+
 	if !failed {
 		switch r.Kind {
 		case Login, Token, Batch, RPC:
@@ -210,6 +215,7 @@ func (c *connection) tokens(r Request, a Response) []byte {
 			c.tran = 0
 		}
 	}
+
 	if r.Kind == RPC {
 		out = binary.LittleEndian.AppendUint32(append(out, tokenReturnStatus), uint32(a.Return))
 	}
@@ -307,6 +313,7 @@ func encode(kind, v any) []byte {
 			return []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 		}
 	}
+
 	switch v := v.(type) {
 	case int64:
 		return binary.LittleEndian.AppendUint64([]byte{8}, uint64(v))

@@ -225,6 +225,7 @@ func (c *connection) serve() error {
 			return err
 		}
 	}
+
 	c.incoming = make(chan message)
 	done := make(chan struct{})
 	var reader sync.WaitGroup
@@ -246,6 +247,7 @@ func (c *connection) serve() error {
 	defer reader.Wait()
 	defer func() { _ = c.conn.Close() }()
 	defer close(done)
+
 	for m := range c.incoming {
 		if err := c.handle(m); err != nil {
 			return err
