@@ -2,6 +2,34 @@
 // schema, statements, connections and error classification for package sqlengine, which implements
 // the operations. It has not been run on a real SQL Server; see docs/reference/sqlserver.md.
 //
+// # Claiming, renewing and settling
+//
+// The statements are in this package's queries directory and in storage/internal/sqlengine/queries,
+// which is called sqlengine/queries below. They run in this order:
+//
+//	Claim
+//	  claim_poll      queries/native.sql             looks for claimable messages
+//	  claim_lock      sqlengine/queries/claim.sql    locks them (claim_due locks delayed ones)
+//	  claim_lease     queries/native.sql             gives each a token and a lease
+//	  claim_read      sqlengine/queries/claim.sql    returns them
+//	Renew
+//	  lease_try_lock  sqlengine/queries/lease.sql    locks the messages (lease_lock waits for one)
+//	  renew           queries/native.sql             extends the leases
+//	  renewed         sqlengine/queries/lease.sql    returns the new ends of the leases
+//	Settle
+//	  settle_lock     sqlengine/queries/settle.sql   locks the messages
+//	  complete_copy   sqlengine/queries/settle.sql   copies the completed ones to their table
+//	  settle_dead     sqlengine/queries/settle.sql   copies the dead and cancelled ones to theirs
+//	  settle_requeue  sqlengine/queries/settle.sql   makes the retried and released ones pending
+//	  message_delete  sqlengine/queries/message.sql  deletes the ones that were copied
+//
+// An application that settles a claim in its own transaction reaches the procedure
+// queuebox.mark_settlement in migrations/00001_schema.sql instead.
+//
+// A renewal or settlement takes effect only if the message's id, state, token and lease show that
+// the claim is still held. That check is the fence. In the SQL files, a comment that starts with
+// "Fence:" marks each place that makes it.
+//
 // # Names and keys
 //
 // Queue names, ordering keys and idempotency keys are stored as UTF-8 in varbinary columns, because

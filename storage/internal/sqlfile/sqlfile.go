@@ -3,12 +3,12 @@
 // The queries directory has one file per feature. A file is a sequence of sections, each of which
 // is a [text/template] that begins with one of these lines:
 //
-//	-- name: renew            a statement
-//	-- part: fence m token    a fragment, which here reads its arguments as $m and $token
+//	-- name: renew             a statement
+//	-- part: as_token value    a fragment, which here reads its argument as $value
 //
 // Comment lines are removed before rendering. A section can use:
 //
-//	{{fence "m" ":token"}}       a fragment; omitted arguments are empty
+//	{{as_token "j.token"}}       a fragment; omitted arguments are empty
 //	{{state.pending}}            a stored number; see [constants]
 //	{{now}}                      a function passed to [Load]
 //	{{content_columns}}          the column list [column.Content]; takes an optional table alias

@@ -618,6 +618,7 @@ BEGIN
             @odd = CASE WHEN m.key_id IS NULL AND m.group_key IS NULL AND m.flow IS NULL THEN 0 ELSE 1 END
         FROM queuebox.message AS m WITH (UPDLOCK, ROWLOCK, REPEATABLEREAD)
         WHERE m.id = @id AND m.queue_id = @queue_id;
+    -- Fence: now that the row is locked by id, read the clock and check state, token and lease.
     SET @now = SYSUTCDATETIME();
     IF @state = {{state.processing}} AND @row_token = @token AND @lease_end > @now AND @position % 2 = @odd
     BEGIN
@@ -680,6 +681,7 @@ BEGIN
         SET state = {{state.settling}}, lease_end = '9999-12-31T23:59:59.999999', outcome = @outcome, mark_action = @action,
             mark_dead_reason = @dead_reason, settle_time = @now, mark_delay_us = @delay_us, mark_error = @error,
             mark_reason_code = @reason_code, mark_result = @result
+        -- Fence: id, state, token and lease again, in the write itself.
         WHERE id = @id AND queue_id = @queue_id AND state = {{state.processing}} AND token = @token AND lease_end > @now;
         SET @marked = @@ROWCOUNT;
     END;

@@ -104,6 +104,7 @@ CROSS APPLY (SELECT DATEADD(microsecond, CAST(l.lease_us % 1000000 AS int),
         DATEADD(second, CAST(l.lease_us / 1000000 AS int), {{now}})) AS wanted,
     DATEADD(microsecond, CAST(j.max_attempt_us % 1000000 AS int),
         DATEADD(second, CAST(j.max_attempt_us / 1000000 AS int), m.claim_time)) AS deadline) AS e
+-- Fence: id (in the join), state, token and lease, on a row that is already locked.
 WHERE m.queue_id = j.queue_id
   AND m.state = {{state.processing}}
   AND m.token = j.token

@@ -586,6 +586,7 @@ BEGIN
             INTO v_state, v_row_token, v_lease_end, v_attempt, v_max_attempts, v_expire_time, v_cancel, v_replaced, v_key_id, v_odd
             FROM message AS m FORCE INDEX (PRIMARY) WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id FOR UPDATE;
     END IF;
+    -- Fence: now that the row is locked by id, read the clock and check state, token and lease.
     SET v_now = {{utc}};
     IF v_state = {{state.processing}} AND v_row_token = v_token AND v_lease_end > v_now AND v_position MOD 2 = v_odd THEN
         CASE
@@ -623,6 +624,7 @@ BEGIN
                 m.mark_action = p_action,
                 m.mark_dead_reason = v_dead_reason, m.settle_time = v_now, m.mark_delay_us = v_delay_us,
                 m.mark_error = p_error, m.mark_reason_code = p_reason_code, m.mark_result = p_result
+            -- Fence: id, state, token and lease again, in the write itself.
             WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = {{state.processing}}
                 AND m.token = v_token AND m.lease_end > v_now;
         IF ROW_COUNT() = 1 THEN

@@ -79,6 +79,7 @@ SET m.lease_end = LEAST({{now}} + INTERVAL (CASE WHEN j.lease_us > 0 THEN j.leas
     m.lease_us = CASE WHEN j.lease_us > 0 THEN j.lease_us
         WHEN j.max_us > 0 THEN LEAST(m.lease_us, j.max_us) ELSE m.lease_us END{{if eq . "checkpoint"}},
     {{save_checkpoint}}{{end}}
+-- Fence: id (in the join), state, token and lease, on a row that is already locked.
 WHERE m.queue_id = j.queue_id
   AND m.state = {{state.processing}}
   AND m.token = UNHEX(j.token)

@@ -610,6 +610,7 @@ BEGIN
                 WHEN hex(substr(CAST(new.error AS BLOB), 2000, 1)) NOT BETWEEN '80' AND 'BF' THEN 1999
                 WHEN hex(substr(CAST(new.error AS BLOB), 1999, 1)) NOT BETWEEN '80' AND 'BF' THEN 1998
                 ELSE 1997 END) AS TEXT) END
+    -- Fence: id, state, token and lease. The subqueries decode the id and the token from base32.
     WHERE id = (
             WITH RECURSIVE position (n, v) AS (
                 SELECT 13, (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(new.message_id, 13, 1)) - 1) & 15

@@ -61,6 +61,7 @@ SET lease_end = min({{now}} + {{renewed_lease}},
     lease_us = {{renewed_lease}}{{if eq . "checkpoint"}},
     {{save_checkpoint | replace `(^|,\s+)m\.(\w+ = )` "$1$2"}}{{end}}
 FROM {{renewal_list (print .)}}
+-- Fence: id, state, token and lease, under the write lock of the database.
 WHERE m.id = j.id AND m.queue_id = j.queue_id
   AND m.state = {{state.processing}}
   AND m.token = {{as_token "j.token"}}

@@ -32,6 +32,7 @@ FROM {{list "claim_id token"}}
 SELECT {{message_columns}}, m.payload
 FROM {{list "id bigint, token token"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "wait"}} ON m.id = j.id
+-- Fence: id (in the join), state, token and lease, so that a lost claim is not delivered again.
 WHERE m.queue_id = :queue_id
   AND m.state = {{state.processing}}
   AND m.token = {{as_token "j.token"}}
@@ -72,6 +73,7 @@ SET m.state = {{state.pending}}, m.stage = {{stage.ready}}, m.ready_time = {{now
     m.token = NULL, m.lease_end = NULL, m.lease_us = NULL, m.claim_time = NULL
 FROM {{list "queue_id bigint, id bigint, token token"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "write"}} ON m.id = j.id
+-- Fence: id (in the join), state and token. The lease is deliberately not checked.
 WHERE m.queue_id = j.queue_id
   AND m.state = {{state.processing}}
   AND m.token = {{as_token "j.token"}}

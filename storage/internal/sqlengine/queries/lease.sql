@@ -14,6 +14,7 @@
 SELECT j.ord, m.lease_end{{with $columns}}, {{.}}{{end}}
 FROM {{list "ord int, queue_id bigint, id bigint, token token"}}
 {{join}} queuebox.message AS m {{seek "message_pk" $access}} ON m.id = j.id
+-- Fence: id (in the join), state and token. A renewal checks the lease next, in renew.
 WHERE m.queue_id = j.queue_id AND m.state = {{state.processing}} AND m.token = {{as_token "j.token"}}
 {{for_update $access "m"}}
 
@@ -31,5 +32,7 @@ FROM {{list "ord int, id bigint"}}
 SELECT j.ord, m.cancel_requested
 FROM {{list "ord int, queue_id bigint, id bigint, token token"}}
 {{left_join}} queuebox.message AS m {{seek "message_pk" "skip"}}
+    -- Fence: id, state and token, without a lock. The lease is not checked, because a renewal may
+    -- be about to commit.
     ON m.id = j.id AND m.queue_id = j.queue_id AND m.state = {{state.processing}} AND m.token = {{as_token "j.token"}}
 WHERE m.id IS NULL OR {{stop_requested}} = 1

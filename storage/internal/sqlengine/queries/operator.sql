@@ -23,6 +23,7 @@ SELECT {{now}} AS now, m.token, m.worker_id,
     m.cancel_requested, CASE WHEN m.expire_time <= {{now}} THEN 1 ELSE 0 END AS expired,
     m.attempt, m.max_attempts, m.claim_time, {{ties}}
 FROM queuebox.message AS m {{hint "lock"}}
+-- Fence: id, state and lease. An operator has no token, so this statement reads it from the row.
 WHERE m.id = :id AND m.queue_id = :queue_id AND m.state = {{state.processing}} AND m.stage < {{stage.parked}}
     AND m.lease_end > {{now}}
 {{for_update "lock"}}
@@ -37,6 +38,7 @@ SET m.attempt_history = {{append_attempt failure.revoked ":now" "''"}},
         WHEN :refund = 1 THEN 1 ELSE 0 END,
     m.token = NULL, m.lease_end = NULL, m.lease_us = NULL
 FROM queuebox.message AS m {{hint "write"}}
+-- Fence: id, state, token and lease. The token is the one that revoke_read returned.
 WHERE m.id = :id AND m.queue_id = :queue_id
   AND m.state = {{state.processing}} AND m.token = :token AND m.lease_end > {{now}}
 

@@ -10,6 +10,7 @@ SELECT j.i, {{now}} AS now, m.lease_end,
 FROM {{list "i int, queue_id bigint, id bigint, token token"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "try_lock"}}
     ON m.id = j.id AND m.queue_id = j.queue_id
+-- Fence: id (in the join), state and token. The lease is checked once the row is locked.
 WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}}
 {{for_update "try_lock" "m"}}
 
@@ -27,6 +28,7 @@ SET m.last_error = {{as_text "j.error"}}, m.reason_code = {{as_text "j.reason_co
 FROM {{list "id bigint, queue_id bigint, token token, error long_text, reason_code text"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "write"}}
     ON m.id = j.id AND m.queue_id = j.queue_id
+-- Fence: id (in the join), state, token and lease, on the row that settle_lock has locked.
 WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.lease_end > {{now}}
 
 -- name: complete_copy
@@ -43,6 +45,7 @@ SELECT {{fixed_columns "m"}}, m.progress, m.attempt_history,
 FROM {{list "id bigint, queue_id bigint, token token, result hex"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "held"}}
     ON m.id = j.id AND m.queue_id = j.queue_id
+-- Fence: id (in the join), state, token and lease, on the row that settle_lock has locked.
 WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.lease_end > {{now}}
 
 -- name: complete_follow_ups
@@ -72,6 +75,7 @@ SELECT {{copied_columns "m"}},
 FROM {{list "id bigint, queue_id bigint, token token, state int, reason int, action int, error long_text, reason_code text"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "held"}}
     ON m.id = j.id AND m.queue_id = j.queue_id
+-- Fence: id (in the join), state, token and lease, on the row that settle_lock has locked.
 WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.lease_end > {{now}}
 
 -- name: settle_requeue
@@ -92,6 +96,7 @@ SET m.attempt_history = CASE WHEN j.action = {{action.retry}}
 FROM {{list "id bigint, queue_id bigint, token token, available time, action int, error long_text, reason_code text"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "write"}}
     ON m.id = j.id AND m.queue_id = j.queue_id
+-- Fence: id (in the join), state, token and lease, on the row that settle_lock has locked.
 WHERE m.state = {{state.processing}} AND m.token = {{as_token "j.token"}} AND m.lease_end > {{now}}
 
 -- name: settle_history
