@@ -35,7 +35,8 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		return false, nil
 	}
 
-	item, claim := &b.out.Items[i], storage.HeldClaim{Ref: s.Ref, Token: s.Token}
+	item := &b.out.Items[i]
+	claim := storage.HeldClaim{Ref: s.Ref, Token: s.Token}
 	state, err := b.verifyClaim(ctx, claim)
 	if err != nil {
 		return false, err
@@ -94,12 +95,15 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		item.Err = b.followUpError(i, t.Index, t.Field, e)
 		return false, nil
 	}
-	if err == nil && !b.in[i].UnlimitedFollowUps {
+	if err != nil {
+		return false, err
+	}
+	if !b.in[i].UnlimitedFollowUps {
 		if refusal := b.catalog.Reserve(ctx, held, queues, s.FollowUps, b.in[i].Queue); refusal != nil {
 			item.Err = b.noRoom(ctx, i, refusal)
 		}
 	}
-	return err == nil && item.Err == nil, err
+	return item.Err == nil, nil
 }
 
 // admitFollowUps applies the limits of an enqueue to the follow-ups ms of item i. All
@@ -146,8 +150,11 @@ func (b *settleBatch) verifyClaim(ctx context.Context, claim storage.HeldClaim) 
 		return storage.Renewed{}, err
 	}
 	now, err := b.db.Now(call)
-	if err != nil || m.LeaseEnd.After(now) {
+	if err != nil {
 		return res.Items[0], err
+	}
+	if m.LeaseEnd.After(now) {
+		return res.Items[0], nil
 	}
 	// The lease appears to have expired, but a concurrent renewal may be about to commit. Attempt a
 	// renewal to find out: it waits for the row lock, and changes nothing if the lease has expired.

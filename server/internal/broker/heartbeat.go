@@ -149,7 +149,8 @@ func (s *session) serve(ctx context.Context, stream Stream) (closedByWorker bool
 				err = <-read // the reader has closed sendQueue, and all responses are sent
 			}
 			left := err == nil || ctx.Err() != nil || errors.Is(err, ErrDisconnected)
-			return left && grace == nil && s.access.CheckCredential(ctx, &s.caller) == nil, err
+			askedToReconnect := grace != nil
+			return left && !askedToReconnect && s.access.CheckCredential(ctx, &s.caller) == nil, err
 		case <-draining:
 		case <-aged:
 		}

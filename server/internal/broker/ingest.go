@@ -74,7 +74,8 @@ func (b *Broker) ingestPreceding(ctx context.Context, ms []storage.NewMessage, t
 	var keys []storage.OrderingKey
 	seen := map[storage.OrderingKey]bool{}
 	for i := range ms {
-		if k := (storage.OrderingKey{Queue: ms[i].Queue, QueueID: ms[i].QueueID, Name: ms[i].OrderingKey}); k.Name != "" && !seen[k] {
+		k := storage.OrderingKey{Queue: ms[i].Queue, QueueID: ms[i].QueueID, Name: ms[i].OrderingKey}
+		if k.Name != "" && !seen[k] {
 			keys = append(keys, k)
 			seen[k] = true
 		}
@@ -94,22 +95,27 @@ const referenceTimeout = 2 * time.Second
 func (b *Broker) ingestReference(ctx context.Context, queue, key string) (refused *storage.Incoming, err error) {
 	f := storage.IncomingFilter{Queue: queue, IdempotencyKey: key, Limit: 1}
 	rows, err := b.db.ListIncoming(ctx, f)
-	if err == nil && len(rows) > 0 {
+	if err != nil {
+		return nil, err
+	}
+	if len(rows) > 0 {
 		wanted := f
 		if r := rows[0]; r.OrderingKey != "" {
 			wanted = storage.IncomingFilter{Keys: []storage.OrderingKey{{Queue: queue, QueueID: r.QueueID, Name: r.OrderingKey}}}
 		}
-		err = b.ingestAll(ctx, wanted, referenceTimeout)
-	}
-	if err != nil {
-		return nil, err
+		if err := b.ingestAll(ctx, wanted, referenceTimeout); err != nil {
+			return nil, err
+		}
 	}
 	f.Refused = true
 	rows, err = b.db.ListIncoming(ctx, f)
-	if err == nil && len(rows) > 0 {
+	if err != nil {
+		return nil, err
+	}
+	if len(rows) > 0 {
 		refused = &rows[0]
 	}
-	return refused, err
+	return refused, nil
 }
 
 // afterClientSettlements records the settlements of client transactions, and stops tracking their

@@ -183,7 +183,8 @@ const maxTimeoutLookups = 50
 // markTimedOut skips claims in queues other than queueID. It reads the database once per expired
 // lease, and stops after a failed read or maxTimeoutLookups reads.
 func (b *Broker) markTimedOut(ctx context.Context, queueID int64, n int, item func(int) (storage.Ref, *storage.LostCause)) {
-	for i, lookups := 0, 0; i < n && lookups < maxTimeoutLookups; i++ {
+	lookups := 0
+	for i := 0; i < n && lookups < maxTimeoutLookups; i++ {
 		ref, cause := item(i)
 		if ref.QueueID != queueID || *cause != storage.LostLeaseExpired {
 			continue

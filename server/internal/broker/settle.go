@@ -265,7 +265,9 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 		b.out.Items[i].Err = denied
 		return nil //nolint:nilerr // a denial fails only this item
 	}
-	if name := b.in[i].Queue; name != b.queue.Name || (!api.InQueue(b.queue, s.Ref) && !b.queueIsCurrent) {
+	name := b.in[i].Queue
+	mayBeStale := !api.InQueue(b.queue, s.Ref) && !b.queueIsCurrent
+	if name != b.queue.Name || mayBeStale {
 		if b.queue, err = b.catalog.For(b.caller).Owner(ctx, name, s.Ref); err != nil {
 			return err
 		}
@@ -315,7 +317,8 @@ func (b *settleBatch) authorizeItem(ctx context.Context, i int) error {
 
 // flush applies the pending settlements and records their results.
 func (b *settleBatch) flush(ctx context.Context) error {
-	sent, index := b.pending, b.index
+	sent := b.pending
+	index := b.index
 	if len(sent) == 0 {
 		return nil
 	}
@@ -332,7 +335,8 @@ func (b *settleBatch) flush(ctx context.Context) error {
 	}
 	b.out.Now = now
 	for k := range results {
-		r, i := &results[k], index[k]
+		r := &results[k]
+		i := index[k]
 		item := &b.out.Items[i]
 		item.Settled = *r
 		item.Err = b.itemError(ctx, i, &sent[k], r)
@@ -394,7 +398,8 @@ func (b *settleBatch) record(sent []storage.Settlement, results []storage.Settle
 	var q telemetry.Queue
 	var run int64 // consecutive settlements with one queue and result, which are reported together
 	for k := range results {
-		s, r := &sent[k], &results[k]
+		s := &sent[k]
+		r := &results[k]
 		if k == 0 || s.Ref.QueueID != sent[k-1].Ref.QueueID {
 			q = b.recorder.Queue(s.Ref.QueueID, b.in[index[k]].Queue)
 		}
@@ -404,7 +409,8 @@ func (b *settleBatch) record(sent []storage.Settlement, results []storage.Settle
 		}
 		b.recordAttempt(q, s, r)
 		run++
-		if k+1 == len(sent) || sent[k+1].Ref.QueueID != s.Ref.QueueID || !sameResult(r, &results[k+1]) {
+		lastOfRun := k+1 == len(sent) || sent[k+1].Ref.QueueID != s.Ref.QueueID || !sameResult(r, &results[k+1])
+		if lastOfRun {
 			q.Settled(r.Outcome, r.DeadReason, run)
 			run = 0
 		}
@@ -446,7 +452,8 @@ func (b *settleBatch) announceSettled(sent []storage.Settlement, results []stora
 	ended := make([]storage.Ref, 0, len(sent))
 	decided := make([]storage.HeldClaim, 0, len(sent))
 	for k := range results {
-		s, status := &sent[k], results[k].Status
+		s := &sent[k]
+		status := results[k].Status
 		if !leavesClaim(status) {
 			decided = append(decided, storage.HeldClaim{Ref: s.Ref, Token: s.Token})
 		}
@@ -462,7 +469,8 @@ func (b *settleBatch) announceSettled(sent []storage.Settlement, results []stora
 
 	var freed []int64
 	for k := range results {
-		r, id := &results[k], sent[k].Ref.QueueID
+		r := &results[k]
+		id := sent[k].Ref.QueueID
 		if r.Status != storage.ItemApplied {
 			continue
 		}

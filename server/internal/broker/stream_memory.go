@@ -77,7 +77,8 @@ func (a *streamAccount) shareLocked() (used, limit int64) {
 // never blocks if the streams with this account's FairnessKey hold no memory, so that other clients
 // cannot delay their renewals.
 func (a *streamAccount) wait(ctx context.Context) error {
-	for m := a.pool; ; {
+	m := a.pool
+	for {
 		m.mu.Lock()
 		if a.hasRoomLocked() || m.byKey[a.key] == 0 {
 			m.mu.Unlock()
@@ -110,9 +111,13 @@ func (a *streamAccount) admit(n int64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	used, limit := a.shareLocked()
-	if n > smallRequest && (!a.hasRoomLocked() || m.used >= m.limit) && (used+n > limit || m.byKey[a.key]+n > limit/2) {
-		return api.Errorf(api.ReasonTooManyWaiters, "stream memory limit reached; this request (about %d bytes) was not applied; "+
-			"resend it on a new stream, send smaller requests or raise --max-stream-bytes", n)
+	if n > smallRequest {
+		underPressure := !a.hasRoomLocked() || m.used >= m.limit
+		exceedsShare := used+n > limit || m.byKey[a.key]+n > limit/2
+		if underPressure && exceedsShare {
+			return api.Errorf(api.ReasonTooManyWaiters, "stream memory limit reached; this request (about %d bytes) was not applied; "+
+				"resend it on a new stream, send smaller requests or raise --max-stream-bytes", n)
+		}
 	}
 	a.addLocked(n)
 	return nil

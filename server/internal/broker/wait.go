@@ -121,8 +121,11 @@ func (b *Broker) awaitFinish(ctx context.Context, c access.Caller, t api.Target,
 	defer b.finishes.remove(ref, w)
 	for {
 		res, err := b.readOutcome(ctx, c, t.Queue, ref)
-		if err != nil || res.Finished() || wait <= 0 {
+		if err != nil {
 			return res, err
+		}
+		if res.Finished() || wait <= 0 {
+			return res, nil
 		}
 		w.state.Store(int32(res.State))
 		select {

@@ -62,7 +62,8 @@ func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key f
 		released := false
 		err = b.lockWait.do(ctx, key, size, func() error {
 			now := b.cfg.Now()
-			if released = wasLocked && now.Sub(began) < b.cfg.StatementTimeout && !b.lockedKeys.containsAny(call.messages); released {
+			released = wasLocked && now.Sub(began) < b.cfg.StatementTimeout && !b.lockedKeys.containsAny(call.messages)
+			if released {
 				return nil
 			}
 			timeout := enqueueLockTimeout(b.lockWait.queuedCalls())
@@ -101,7 +102,8 @@ func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPo
 		return nil, err
 	}
 	var dispositions []disposition
-	refused, rest := false, res.Items
+	refused := false
+	rest := res.Items
 	for i, c := range calls {
 		n := len(c.messages)
 		c.result = storage.EnqueueResult{Items: rest[:n:n], Now: res.Now}

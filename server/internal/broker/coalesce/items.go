@@ -52,7 +52,8 @@ func distribute[I, R any](calls []*itemsCall[I, R], results []R, now time.Time) 
 			} else {
 				c.results[i] = results[0]
 			}
-			sent, results = sent[1:], results[1:]
+			sent = sent[1:]
+			results = results[1:]
 		}
 	}
 	return dispositions

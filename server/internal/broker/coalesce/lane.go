@@ -211,7 +211,8 @@ func (l *lane[C]) doAlone(u gate.User, call C, p lockPolicy) error {
 // and a principal's connections share its room by the same rule. A connection with nothing queued
 // may add a call of any size if there is any room. l.mu must be held.
 func (l *lane[C]) admits(key flowKey, size weight) bool {
-	owner, conn := l.owners[key.owner], l.conns[flowKey{owner: key.owner, conn: key.conn}]
+	owner := l.owners[key.owner]
+	conn := l.conns[flowKey{owner: key.owner, conn: key.conn}]
 	items := share.Room(key.owner, int64(owner.items), int64(l.maxQueued.items-l.queued.items))
 	bytes := share.Room(key.owner, owner.bytes, l.maxQueued.bytes-l.queued.bytes)
 	if conn.items == 0 {

@@ -243,7 +243,8 @@ func (c *cursors) begin(p *storage.ClaimParams, now time.Time, long, listening b
 	for _, f := range p.ScanFrom {
 		c.markUnchecked(f.ReadyTime)
 	}
-	if c.inRescan = long || !now.Before(c.rescanAt); !c.inRescan {
+	c.inRescan = long || !now.Before(c.rescanAt)
+	if !c.inRescan {
 		return
 	}
 	c.rescanAt = now.Add(rescanInterval)
@@ -258,8 +259,9 @@ func (c *cursors) begin(p *storage.ClaimParams, now time.Time, long, listening b
 		p.DueFrom = start
 		p.DuePosition = 0
 	}
+	coversReady := long || !listening
 	for i := range p.ScanFrom {
-		if f := &p.ScanFrom[i]; (long || !listening) && !start.After(f.ReadyTime) {
+		if f := &p.ScanFrom[i]; coversReady && !start.After(f.ReadyTime) {
 			f.ReadyTime = start
 			f.Position = 0
 		}
@@ -320,7 +322,8 @@ func (c *cursors) end(from []storage.ScanCursor, res storage.ClaimResult) (valid
 			}
 		}
 	}
-	if c.inRescan && last != nil && !res.End {
+	stoppedEarly := last != nil && !res.End
+	if c.inRescan && stoppedEarly {
 		// The rescan may have stopped before it reached the cursors. Move them back to its start, so
 		// that the loop below advances them only over the range that it has read.
 		for _, f := range from {

@@ -100,7 +100,8 @@ func (q *queue) next(now time.Time) (Cause, time.Duration) {
 	cause := CausePoll
 	for _, t := range []time.Time{due, q.retryAt, q.limitAt} {
 		if !t.IsZero() && t.Before(at) {
-			at, cause = t, CauseTimer
+			at = t
+			cause = CauseTimer
 		}
 	}
 	return cause, at.Sub(now)
@@ -327,14 +328,17 @@ func (q *queue) prepare(cause Cause) *scan {
 	s.freed = q.freed
 	s.offer = q.offer
 	q.offer = nil
-	rows, ids := 0, map[storage.ClaimID]bool{}
+	rows := 0
+	ids := map[storage.ClaimID]bool{}
 	for _, w := range q.all() {
 		if !w.deadline.IsZero() && w.deadline.Sub(now) < MinDeadline {
 			q.finishLate(w)
 			continue
 		}
 		id := w.req.ClaimID
-		if (s.unscannedOnly && w.scanned) || (id != (storage.ClaimID{}) && ids[id]) {
+		needsNoScan := s.unscannedOnly && w.scanned
+		idInScan := id != (storage.ClaimID{}) && ids[id]
+		if needsNoScan || idInScan {
 			continue
 		}
 		if rows >= maxRows || len(s.calls) >= maxRows {
@@ -407,7 +411,8 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	q.nextReady = res.NextReady
 	q.errorBackoff = 0
 	q.notBefore = time.Time{}
-	delivered, unserved := 0, 0
+	delivered := 0
+	unserved := 0
 	for i, w := range s.calls {
 		out := res.Calls[i]
 		a := Result{
@@ -486,11 +491,14 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 		q.noteActivity()
 	}
 	q.adaptPollInterval(s.cause, delivered)
-	if q.limit = res.Limit; q.limit != storage.LimitNone {
+	q.limit = res.Limit
+	if q.limit != storage.LimitNone {
 		q.scheduleLimited(s, res, now)
 		return
 	}
-	if (unserved == 0 && !res.End) || (res.More && delivered > 0) {
+	servedAllBeforeEnd := unserved == 0 && !res.End
+	cutShortAfterProgress := res.More && delivered > 0
+	if servedAllBeforeEnd || cutShortAfterProgress {
 		// More messages may be ready.
 		q.empty = false
 		if q.waiting.Len() > 0 {
@@ -510,7 +518,8 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 	if s.expectsMessage && !s.retried {
 		q.retryBackoff = 0
 	}
-	if delivered == 0 && (s.expectsMessage || s.retried || overdue || res.More) {
+	messageExpected := s.expectsMessage || s.retried || overdue || res.More
+	if delivered == 0 && messageExpected {
 		q.retryBackoff = min(max(2*q.retryBackoff, minBackoff), maxBackoff)
 		if q.retryBackoff < maxBackoff {
 			q.retryAt = now.Add(q.retryBackoff)
@@ -589,11 +598,12 @@ func (q *queue) finishExpired() {
 	now := q.d.cfg.Now()
 	draining := q.d.draining.Load()
 	for _, w := range q.all() {
+		waitElapsed := w.expired || !w.until.After(now)
 		switch {
 		case w.state != stateWaiting:
 		case draining:
 			q.finishEmpty(w, Draining)
-		case w.scanned && (w.expired || !w.until.After(now)):
+		case w.scanned && waitElapsed:
 			q.finishEmpty(w, NoneReady)
 		}
 	}

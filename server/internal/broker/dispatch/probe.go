@@ -77,7 +77,9 @@ func (q *queue) runProbe(u gate.User, p storage.ProbeReadyParams, scheduled time
 	delay := max(rest, minDelay)
 	q.probing = false
 	q.busyProbeAt = now.Add(max(rest, busyProbeInterval))
-	if next := now.Add(min(delay, maxProbeInterval)); !q.probeAt.Before(scheduled) || next.Before(q.probeAt) {
+	next := now.Add(min(delay, maxProbeInterval))
+	broughtForward := q.probeAt.Before(scheduled)
+	if !broughtForward || next.Before(q.probeAt) {
 		q.probeAt = next
 	}
 	if found {

@@ -63,7 +63,8 @@ func (q *queue) polled(res storage.QuietQueue, began time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	// A local enqueue sets q.due without a scan, possibly to a later time than res.NextReady.
-	timerSet := res.NextReady.IsZero() || (!q.due.IsZero() && !q.nextReady.IsZero() && !res.NextReady.Before(q.nextReady))
+	hasTimer := !q.due.IsZero() && !q.nextReady.IsZero()
+	timerSet := res.NextReady.IsZero() || (hasTimer && !res.NextReady.Before(q.nextReady))
 	switch {
 	case !q.running || !q.empty:
 	case res.ID == q.info.ID && timerSet:

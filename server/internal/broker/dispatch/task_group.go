@@ -35,7 +35,8 @@ func (g *taskGroup) end() {
 // wait blocks until no task is running or ctx is done.
 func (g *taskGroup) wait(ctx context.Context) {
 	g.mu.Lock()
-	n, idle := g.n, g.idle
+	n := g.n
+	idle := g.idle
 	g.mu.Unlock()
 	if n == 0 {
 		return

@@ -74,7 +74,8 @@ func (d *Dispatcher) revive(ctx context.Context, queueID int64, refs []storage.R
 	}
 	dead, err := d.store.ListMessages(ctx, filter)
 	for _, m := range dead.Messages {
-		if m.Attempt >= m.MaxAttempts || (!m.ExpireTime.IsZero() && !m.ExpireTime.After(now)) {
+		expired := !m.ExpireTime.IsZero() && !m.ExpireTime.After(now)
+		if m.Attempt >= m.MaxAttempts || expired {
 			continue
 		}
 		p := storage.RedriveParams{QueueID: queueID, Messages: []storage.Message{m}, MaxAttempts: m.MaxAttempts - m.Attempt}
@@ -100,12 +101,14 @@ func (d *Dispatcher) persist(queueID int64, timeout time.Duration, try func(cont
 		for n := range (retry.Policy{Delay: minBackoff, MaxDelay: maxBackoff, JitterPercent: 20}).Attempts(d.base) {
 			// An unconfirmed try has probably taken effect. Repeating it matters only after a failover, and
 			// would occupy a connection for the whole outage.
-			if !errors.Is(err, storage.ErrOutcomeUnknown) || d.cfg.Faulty == nil || !d.cfg.Faulty() {
+			stillUnconfirmable := errors.Is(err, storage.ErrOutcomeUnknown) && d.cfg.Faulty != nil && d.cfg.Faulty()
+			if !stillUnconfirmable {
 				ctx, cancel := context.WithTimeout(d.base, timeout)
 				err = try(ctx)
 				cancel()
 			}
-			if (!errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrOutcomeUnknown)) || (d.draining.Load() && n >= drainRetries) {
+			transient := errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown)
+			if !transient || (d.draining.Load() && n >= drainRetries) {
 				break
 			}
 		}

@@ -342,7 +342,8 @@ func (h *expiryHeap) Pop() any {
 func take[T any](s *[]T, limit int) []T {
 	n := min(len(*s), limit)
 	head := (*s)[:n:n]
-	if *s = (*s)[n:]; len(*s) == 0 {
+	*s = (*s)[n:]
+	if len(*s) == 0 {
 		*s = nil
 	}
 	return head

@@ -195,7 +195,8 @@ func (w *Watch) add(ref storage.Ref, token storage.Token) {
 			tokens++
 		}
 	}
-	if w.closed || tokens >= maxTokens || len(w.claims) >= MaxWatched || t.watched >= maxWatchedTotal {
+	atLimit := tokens >= maxTokens || len(w.claims) >= MaxWatched || t.watched >= maxWatchedTotal
+	if w.closed || atLimit {
 		return
 	}
 	e := t.entryFor(ref)
@@ -249,7 +250,8 @@ func (t *Table) dropExpiredClaims(e *entry, dbNow time.Time) {
 
 // drop stops watching c. It leaves c.sibling intact, so callers can keep iterating.
 func (t *Table) drop(c *claim) {
-	w, n := c.watch, len(c.watch.claims)-1
+	w := c.watch
+	n := len(w.claims) - 1
 	last := w.claims[n]
 	w.claims[c.index] = last
 	last.index = c.index

@@ -209,8 +209,12 @@ func (r *Runner) reportWorkers(ctx context.Context, _ bool) (time.Duration, erro
 // clearDeleted removes one batch of the rows of deleted queues. After the last batch, it frees the
 // memory that this replica holds for those queues.
 func (r *Runner) clearDeleted(ctx context.Context) (bool, error) {
-	if more, err := r.cfg.Store.ClearDeleted(ctx, pageSize); more || err != nil {
+	more, err := r.cfg.Store.ClearDeleted(ctx, pageSize)
+	if err != nil {
 		return more, err
+	}
+	if more {
+		return true, nil
 	}
 	return false, r.cfg.Prune(ctx)
 }

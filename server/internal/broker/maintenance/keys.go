@@ -133,7 +133,8 @@ func (r *Runner) keys() job {
 				nextScan = now.Add(pagePace.UpTo(now.Sub(began), maxPause))
 			}
 		}
-		more = res.More || (len(p.Claimed) == pageSize && len(res.Retry) < pageSize)
+		moreClaimed := len(p.Claimed) == pageSize && len(res.Retry) < pageSize
+		more = res.More || moreClaimed
 		switch {
 		case more:
 			return yieldPause, err

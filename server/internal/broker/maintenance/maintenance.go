@@ -190,7 +190,9 @@ type step func(ctx context.Context, woken bool) (pause time.Duration, err error)
 func (r *Runner) loop(ctx context.Context, j job) {
 	endTurn := r.takeTurn(ctx)
 	defer endTurn()
-	for backoff, woken := time.Second, false; ctx.Err() == nil; {
+	backoff := time.Second
+	woken := false
+	for ctx.Err() == nil {
 		call, cancel := context.WithTimeout(ctx, j.timeout)
 		pause, err := j.step(call, woken)
 		cancel()

@@ -81,7 +81,8 @@ func (x *Exchange) Publish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if x.published = requested(rows); !x.published {
+	x.published = requested(rows)
+	if !x.published {
 		return nil
 	}
 	body, err := x.encode()
@@ -201,11 +202,13 @@ func (x *Exchange) Collect(ctx context.Context) (View, error) {
 // request asks the replicas to start or continue reporting, and returns how long to wait for their
 // reports. Whenever it writes the request row, it also deletes outdated reports.
 func (x *Exchange) request(ctx context.Context, rows []storage.Record) (wait time.Duration, err error) {
-	body, wait := requestNew, firstWait
+	body := requestNew
+	wait = firstWait
 	switch {
 	case !requested(rows):
 	case rows[0].Age.Abs() >= extendAfter:
-		body, wait = requestExtended, 0
+		body = requestExtended
+		wait = 0
 	case string(rows[0].Body) == requestNew:
 		return firstWait - rows[0].Age.Abs(), nil
 	default:
