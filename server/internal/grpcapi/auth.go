@@ -72,7 +72,8 @@ func (*healthService) AuthFuncOverride(ctx context.Context, _ string) (context.C
 // which has separate memory limits for authenticated and unauthenticated connections.
 func (a authenticator) admit(ctx context.Context) (context.Context, bool) {
 	if a.Required() && principalOf(ctx) == nil {
-		if ctx = a.withResult(ctx); principalOf(ctx) == nil {
+		ctx = a.withResult(ctx)
+		if principalOf(ctx) == nil {
 			return ctx, false
 		}
 	}

@@ -147,10 +147,14 @@ func decodeUnary(rpc string, next grpc.MethodHandler, admit admitFunc, shared *s
 		limits := connlimit.FromContext(ctx)
 		decode := func(v any) error {
 			f.msg = v.(proto.Message)
-			if f.err = refuseCompression(ctx); f.err != nil || !admitted {
+			if f.err = refuseCompression(ctx); f.err != nil {
 				return nil // the authentication interceptor or the handler below fails the RPC
 			}
-			if f.err = limits.BeginUnary(ctx, func() error { return shared.policy.Precheck(ctx, principalOf(ctx), rpc, budgetOf(rpc)) }); f.err != nil {
+			if !admitted {
+				return nil
+			}
+			precheck := func() error { return shared.policy.Precheck(ctx, principalOf(ctx), rpc, budgetOf(rpc)) }
+			if f.err = limits.BeginUnary(ctx, precheck); f.err != nil {
 				return nil // the handler below fails the RPC
 			}
 			defer limits.EndUnary()

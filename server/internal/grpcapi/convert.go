@@ -243,8 +243,10 @@ func toClaims(res *broker.ClaimResult) []*queueboxv1.ClaimedMessage {
 	}
 	names := string(text)
 	for i := range ms {
-		m, p := &ms[i].Message, &parts[i]
-		id, rest := names[:wireid.MessageLen], names[wireid.MessageLen:]
+		m := &ms[i].Message
+		p := &parts[i]
+		id := names[:wireid.MessageLen]
+		rest := names[wireid.MessageLen:]
 		c := &p.claimed
 		c.Message = p.fill(res.Queue, id, m)
 		c.ClaimToken = rest[:wireid.TokenLen]

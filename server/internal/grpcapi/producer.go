@@ -38,7 +38,8 @@ func (s *producerService) BatchEnqueue(ctx context.Context, req *queueboxv1.Batc
 	now := toTime(res.Now)
 	out := allocate[queueboxv1.EnqueueResponse](len(res.Items))
 	for i, id := range toMessageIDs(convertAll(res.Items, func(e storage.Enqueued) storage.Ref { return e.Ref })) {
-		r, item := out[i], &res.Items[i]
+		r := out[i]
+		item := &res.Items[i]
 		r.MessageId = id
 		r.Duplicate = item.Status == storage.EnqueueDuplicate
 		r.State = toState(item.State)

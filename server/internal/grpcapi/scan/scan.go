@@ -159,7 +159,8 @@ func (s *Result) message(data []byte, p *Plan) bool {
 			continue
 		}
 		f := &p.fields[num]
-		if typ != f.typ && (!f.packed || typ != protowire.BytesType) {
+		packed := f.packed && typ == protowire.BytesType
+		if typ != f.typ && !packed {
 			s.Suspect = true // protobuf treats a wrong wire type as an unknown field
 		}
 		if f.list > 0 {
