@@ -97,6 +97,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, m *
 		sendTimeout: sendTimeout,
 		draining:    make(chan struct{}),
 	}
+
 	b.leases = lease.New(lease.Config{Now: b.now, CheckClaims: db.CheckClaims, StatementTimeout: store.StatementTimeout, Logger: b.log})
 	b.dispatch = b.newDispatcher()
 	b.batcher = b.newBatcher()
@@ -189,6 +190,7 @@ func (b *Broker) addMetrics() {
 	m.Observe("queuebox_watched_claims",
 		"Claims whose revocation or cancellation the replica will signal on a stream. Beyond 262,144, workers "+
 			"learn of these at their next renewal.", nil, b.leases.Watched)
+
 	for _, lane := range coalesce.LaneNames() {
 		const help = "Messages waiting for the next write batch. It grows if the database cannot keep up."
 		m.Observe("queuebox_batch_waiting", help, prometheus.Labels{"lane": lane}, func() (n int) {
@@ -211,6 +213,7 @@ func (b *Broker) Run(ctx context.Context) {
 	wg.Go(func() { b.leases.Run(ctx) })
 	wg.Go(func() { b.finishes.run(ctx, b) })
 	wg.Go(func() { b.Jobs.Run(ctx) })
+
 	<-ctx.Done()
 	b.Drain()
 	b.db.Abort()

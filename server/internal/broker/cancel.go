@@ -19,6 +19,7 @@ func (b *Broker) Cancel(ctx context.Context, c access.Caller, r api.Target) (res
 	if ctx, err = b.access.Begin(ctx, &c, access.ActCancel); err != nil {
 		return res, err
 	}
+
 	defer func() {
 		// Cancellation is routine for a producer, so only an admin's request is audited.
 		if c.Principal != nil && c.Principal.Allows(auth.Admin, r.Queue) {
@@ -28,6 +29,7 @@ func (b *Broker) Cancel(ctx context.Context, c access.Caller, r api.Target) (res
 			b.access.Audit(ctx, c, r.Queue, err, "message_id", r.MessageID)
 		}
 	}()
+
 	var v api.Validator
 	v.Queue("queue", r.Queue)
 	v.Name("idempotency_key", r.IdempotencyKey)
@@ -40,12 +42,14 @@ func (b *Broker) Cancel(ctx context.Context, c access.Caller, r api.Target) (res
 	if err := v.Err(); err != nil {
 		return res, err
 	}
+
 	if r.IdempotencyKey != "" {
 		// The lookup ingests a message that a client transaction has just committed.
 		if ref, err = b.Resolve(ctx, c, r); err != nil {
 			return res, err
 		}
 	}
+
 	q, err := b.catalog.For(c).Owner(ctx, r.Queue, ref)
 	if err != nil {
 		return res, err
@@ -60,6 +64,7 @@ func (b *Broker) Cancel(ctx context.Context, c access.Caller, r api.Target) (res
 	if res, err = b.db.Cancel(call, ref); err != nil {
 		return res, err
 	}
+
 	b.db.Clock.Observe(res.Now, b.now())
 	b.Cancelled(&q, res.State, res.Ref)
 	if res.Ready {
@@ -94,14 +99,17 @@ func (b *Broker) RevokeClaim(
 	if ctx, err = b.access.Begin(ctx, &c, access.ActRevokeClaim); err != nil {
 		return m, err
 	}
+
 	var res storage.RevokeResult
 	defer func() {
 		b.access.Audit(ctx, c, queue, err, "message_id", messageID, "refund_attempt", refund, "worker_id", res.WorkerID)
 	}()
+
 	ref, err := b.catalog.For(c).Message(ctx, queue, messageID)
 	if err != nil {
 		return m, err
 	}
+
 	var v api.Validator
 	if claimTime.IsZero() {
 		v.Invalid("claim_time", "is required; copy it from the message that GetMessage or ListMessages returns")
@@ -110,6 +118,7 @@ func (b *Broker) RevokeClaim(
 	if err := v.Err(); err != nil {
 		return m, err
 	}
+
 	call, cancel := b.db.Statement(ctx)
 	defer cancel()
 	began := b.now()
@@ -117,16 +126,19 @@ func (b *Broker) RevokeClaim(
 	if err != nil {
 		return m, err
 	}
+
 	b.db.Clock.Observe(res.Now, b.now())
 	b.recorder.Queue(ref.QueueID, queue).Revoked(&res)
 	if !res.Revoked {
 		return m, notRevoked(&res.Message, claimTime)
 	}
+
 	b.forgetLeases(ref)
 	b.claimChanged(ref)
 	// Wake waiting claim requests even if the message is now finished: the revocation may have
 	// unblocked its ordering key or freed a max_in_flight slot.
 	b.Announce(ref.QueueID, began, res.Now)
+
 	api.OmitContent(&res.Message)
 	res.Message.Status = res.Message.StatusAt(res.Now)
 	return res.Message, nil

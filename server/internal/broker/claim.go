@@ -75,12 +75,14 @@ func (b *Broker) Claim(ctx context.Context, c access.Caller, r ClaimRequest) (re
 	if ctx, err = b.access.Begin(ctx, &c, access.ActClaim); err != nil {
 		return res, err
 	}
+
 	if err := b.parseClaim(&c, &r, &req); err != nil {
 		return res, err
 	}
 	if err := b.resolve(ctx, c, &req); err != nil {
 		return res, err
 	}
+
 	if r.Wait > 0 {
 		var release func(*error)
 		if ctx, release, err = b.access.Hold(ctx, &c, access.WaiterSlot); err != nil {
@@ -88,6 +90,7 @@ func (b *Broker) Claim(ctx context.Context, c access.Caller, r ClaimRequest) (re
 		}
 		defer release(&err)
 	}
+
 	worker := b.beginClaim(&c, &req)
 	got, err := b.dispatch.Claim(ctx, req)
 	worker.EndClaim(req.Max, ctx.Err() != nil)
@@ -137,10 +140,12 @@ func (b *Broker) finishClaim(ctx context.Context, c *access.Caller, queue string
 		}
 		res.Empty = b.emptyReason(ctx, *c, queue, *got)
 	}
+
 	if err := b.access.Interrupted(ctx, c); err != nil {
 		b.dispatch.Unclaim(*got) //nolint:contextcheck // the messages must return to the queue even if ctx has ended
 		return err
 	}
+
 	b.recorder.Delivered(queue, len(res.Messages))
 	b.tracer.Delivered(ctx, res.Queue, res.Messages, res.sent)
 	*out = res
@@ -163,6 +168,7 @@ func (b *Broker) resolve(ctx context.Context, c access.Caller, r *dispatch.Reque
 	if found {
 		_, err = r.LeaseFor(r.Queue)
 	}
+
 	if r.MaxPayloadBytes >= api.MaxResponseBytes(b.cfg.MaxPayloadBytes) {
 		r.MaxPayloadBytes = 0 // drop a byte limit that the response size limit already enforces, so that the request can be batched
 	}
@@ -176,6 +182,7 @@ func (b *Broker) accept(ctx context.Context, queue string, got dispatch.Result) 
 		got.Sent = b.db.Clock.Anchor(ctx, got.Now, got.Sent)
 	}
 	b.db.Clock.Observe(got.Now, got.Sent)
+
 	b.Jobs.Claimed(got.Messages, got.GroupRate)
 	b.omitDeletedBatches(ctx, got.Messages)
 	return ClaimResult{Queue: queue, Messages: got.Messages, Replayed: got.Replayed, Now: got.Now, sent: got.Sent}
@@ -193,6 +200,7 @@ func (b *Broker) emptyReason(ctx context.Context, c access.Caller, queue string,
 		return EmptyQueueUnknown
 	default:
 	}
+
 	q, _, _ := b.catalog.For(c).Find(ctx, queue)
 	switch {
 	case q.Paused:

@@ -26,10 +26,13 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 	if err != nil {
 		return false, err
 	}
+
 	refusal := b.admitFollowUps(ctx, i, s.FollowUps, queues, held)
 	if refusal == nil && len(missing) == 0 {
 		return true, nil
 	}
+
+	// An earlier item of this request may end the same claim, so verify it only after that item.
 	if slices.ContainsFunc(b.pending, func(p storage.Settlement) bool { return p.Ref == s.Ref && p.Token == s.Token }) {
 		b.postponed = append(b.postponed, i)
 		return false, nil
@@ -63,16 +66,19 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		item.Err = b.noRoom(ctx, i, refusal)
 		return false, nil
 	}
+
 	if k := conflictingKey(s.FollowUps); k >= 0 {
 		item.Err = b.followUpError(i, k, "idempotency_key", api.KeyReused())
 		b.recorder.Queue(b.queue.ID, b.queue.Name).Refused(storage.ItemKeyReused)
 		return false, nil
 	}
+
 	first := missing[0]
 	if b.in[i].ExistingQueuesOnly {
 		item.Err = b.followUpError(i, first.Index, first.Field, api.QueueNotFound(first.Name))
 		return false, nil
 	}
+
 	k, err := b.unknownBatch(ctx, s.FollowUps)
 	if err != nil {
 		return false, err
@@ -82,6 +88,7 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		b.recorder.Queue(b.queue.ID, b.queue.Name).Refused(storage.ItemBatchUnknown)
 		return false, nil
 	}
+
 	if b.rejectedQueueCount > 0 && len(missing) >= b.rejectedQueueCount {
 		item.Err = b.followUpError(i, first.Index, first.Field, b.queueRejection)
 		return false, nil
@@ -98,6 +105,7 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 	if err != nil {
 		return false, err
 	}
+
 	if !b.in[i].UnlimitedFollowUps {
 		if refusal := b.catalog.Reserve(ctx, held, queues, s.FollowUps, b.in[i].Queue); refusal != nil {
 			item.Err = b.noRoom(ctx, i, refusal)
@@ -112,6 +120,7 @@ func (b *settleBatch) admitFollowUps(ctx context.Context, i int, ms []storage.Ne
 	if b.in[i].UnlimitedFollowUps {
 		return nil
 	}
+
 	if p := b.caller.Principal; p != nil && !b.rateChecked {
 		b.rateChecked = true
 		b.rateRefusal = b.access.AllowCall(p)
@@ -119,6 +128,7 @@ func (b *settleBatch) admitFollowUps(ctx context.Context, i int, ms []storage.Ne
 	if b.rateRefusal != nil {
 		return b.rateRefusal
 	}
+
 	return b.catalog.Admit(ctx, &b.caller, held, queues, ms, b.in[i].Queue)
 }
 
@@ -143,6 +153,7 @@ func (b *settleBatch) verifyClaim(ctx context.Context, claim storage.HeldClaim) 
 	if res.Items[0].Status != storage.ItemApplied {
 		return res.Items[0], nil
 	}
+
 	// CheckClaims can report a claim as held after its lease has expired, so compare the end of the
 	// lease with the database time.
 	m, err := b.db.GetMessage(call, claim.Ref, false)
@@ -156,6 +167,7 @@ func (b *settleBatch) verifyClaim(ctx context.Context, claim storage.HeldClaim) 
 	if m.LeaseEnd.After(now) {
 		return res.Items[0], nil
 	}
+
 	// The lease appears to have expired, but a concurrent renewal may be about to commit. Attempt a
 	// renewal to find out: it waits for the row lock, and changes nothing if the lease has expired.
 	res, err = b.renewLeases(call, b.caller, []storage.Renewal{{Ref: claim.Ref, Token: claim.Token, MaxLease: b.queue.MaxLease}})
@@ -191,6 +203,7 @@ func (b *settleBatch) itemError(ctx context.Context, i int, s *storage.Settlemen
 func (b *settleBatch) afterFollowUps(ctx context.Context, ms []storage.NewMessage, r *storage.Settled) {
 	b.recorder.Enqueued(ms, func(i int) bool { return r.Duplicates[i] })
 	b.tracer.FollowUpsEnqueued(ctx, ms, r)
+
 	for _, id := range r.ReplacedQueues {
 		i := slices.IndexFunc(ms, func(m storage.NewMessage) bool { return m.QueueID == id })
 		b.recorder.Queue(id, ms[i].Queue).Replaced(1)

@@ -101,13 +101,16 @@ func (b *Broker) Heartbeat(ctx context.Context, c access.Caller, stream Stream) 
 	if err = cmp.Or(c.Validate(), err); err != nil {
 		return err
 	}
+
 	ctx, release, err := b.access.Hold(ctx, &c, access.StreamSlot)
 	if err != nil {
 		return err
 	}
 	defer release(&err)
+
 	b.metrics.HeartbeatStreams.Inc()
 	defer b.metrics.HeartbeatStreams.Dec()
+
 	s := &session{
 		Broker:      b,
 		caller:      c,
@@ -119,6 +122,7 @@ func (b *Broker) Heartbeat(ctx context.Context, c access.Caller, stream Stream) 
 	}
 	defer s.account.close()
 	defer s.watch.Close()
+
 	closedByWorker, err := s.serve(ctx, stream)
 	if closedByWorker && s.releaseOnClose.Load() {
 		s.endLeases(ctx)
@@ -154,6 +158,7 @@ func (s *session) serve(ctx context.Context, stream Stream) (closedByWorker bool
 		case <-draining:
 		case <-aged:
 		}
+
 		aged = nil
 		draining = nil
 		grace = s.askToReconnect(ctx)
@@ -170,11 +175,13 @@ func (s *session) readLoop(ctx context.Context, stream Stream) error {
 		} else if err != nil {
 			return err
 		}
+
 		size := requestBytes(req.Renewals)
 		if err := s.account.admit(size); err != nil {
 			s.access.OverShare(ctx, "stream_memory")
 			return err
 		}
+
 		resp, err := s.process(ctx, req)
 		if err != nil {
 			return err
@@ -193,10 +200,12 @@ func (s *session) receive(ctx context.Context, stream Stream) (*HeartbeatRequest
 	if err := s.account.wait(ctx); err != nil {
 		return nil, err
 	}
+
 	req, err := stream.Recv()
 	if err != nil {
 		return nil, err
 	}
+
 	s.access.ThrottleStreamRequest(ctx, s.caller.Principal)
 	return req, cmp.Or(s.access.Interrupted(ctx, &s.caller), req.validate())
 }
@@ -219,6 +228,7 @@ func (s *session) process(ctx context.Context, req *HeartbeatRequest) (*Heartbea
 	if req.ReleaseOnClose {
 		s.releaseOnClose.Store(true)
 	}
+
 	renewed, err := s.renew(ctx, s.caller, req.Queue, req.Renewals, s.watch)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -229,6 +239,7 @@ func (s *session) process(ctx context.Context, req *HeartbeatRequest) (*Heartbea
 			renewed.Items[i].Err = failure
 		}
 	}
+
 	resp := &HeartbeatResponse{Sequence: req.Sequence, Renewed: renewed, Now: renewed.Now}
 	s.db.Clock.FillPromptly(ctx, &resp.Now)
 	return resp, nil
@@ -252,6 +263,7 @@ func (s *session) spawn(f func() error) <-chan error {
 func (s *session) sendLoop(ctx context.Context, send func(*HeartbeatResponse) error) error {
 	timeout := time.AfterFunc(s.sendTimeout, sync.OnceFunc(func() { close(s.stalled) }))
 	defer timeout.Stop()
+
 	for {
 		timeout.Stop()
 		var next outgoing
@@ -273,6 +285,7 @@ func (s *session) sendLoop(ctx context.Context, send func(*HeartbeatResponse) er
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		timeout.Reset(s.sendTimeout)
 		err := send(next.resp)
 		s.account.release(next.size)

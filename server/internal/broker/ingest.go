@@ -20,6 +20,7 @@ func (b *Broker) ingest(ctx context.Context, rows storage.IncomingFilter) (stora
 	p := storage.IngestParams{Rows: rows, Validate: api.ValidateIncoming, MaxPayloadBytes: b.cfg.MaxPayloadBytes}
 	p.NewQueue, p.MaxQueues = b.catalog.CreationPolicy()
 	res, err := b.db.Ingest(ctx, p)
+
 	// A failed call may have committed part of its work.
 	b.recorder.Ingested(ctx, &res)
 	for _, q := range res.Created {
@@ -29,6 +30,7 @@ func (b *Broker) ingest(ctx context.Context, rows storage.IncomingFilter) (stora
 	for _, q := range res.Ready {
 		b.dispatch.ReadyAt(q.QueueID, q.ReadyTime, res.Now)
 	}
+
 	if res.Refused > 0 {
 		b.log.ErrorContext(ctx, "refused messages that applications committed in their transactions",
 			"count", res.Refused, "remedy", "run queuebox-server refused list")
@@ -41,6 +43,7 @@ func (b *Broker) ingest(ctx context.Context, rows storage.IncomingFilter) (stora
 func (b *Broker) ingestAll(ctx context.Context, rows storage.IncomingFilter, timeout time.Duration) error {
 	rows.Limit = ingestPage
 	deadline := b.now().Add(timeout)
+
 	for first := true; ; first = false {
 		res, err := b.ingest(ctx, rows)
 		switch {
@@ -80,6 +83,7 @@ func (b *Broker) ingestPreceding(ctx context.Context, ms []storage.NewMessage, t
 			seen[k] = true
 		}
 	}
+
 	if len(keys) == 0 {
 		return nil
 	}
@@ -98,6 +102,7 @@ func (b *Broker) ingestReference(ctx context.Context, queue, key string) (refuse
 	if err != nil {
 		return nil, err
 	}
+
 	if len(rows) > 0 {
 		wanted := f
 		if r := rows[0]; r.OrderingKey != "" {
@@ -107,6 +112,7 @@ func (b *Broker) ingestReference(ctx context.Context, queue, key string) (refuse
 			return nil, err
 		}
 	}
+
 	f.Refused = true
 	rows, err = b.db.ListIncoming(ctx, f)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// noteKeys records that m, which is due after the given delay, was inserted. Only the keys job admits
-// a delayed member of a group.
+// noteKeys schedules the keys job for when the inserted message m is due, if m is a delayed member
+// of a group. Only that job admits such a member, which makes it claimable.
 func (b *Broker) noteKeys(m *storage.NewMessage, delay time.Duration) {
 	if m.InGroup() && delay > 0 {
 		b.Jobs.WakeKeys(delay)
@@ -20,7 +20,8 @@ func (b *Broker) noteKeys(m *storage.NewMessage, delay time.Duration) {
 }
 
 // noteRedelivery is like noteKeys, for a message that was retried or released and is still in the
-// lease table. If another replica granted the claim, the message may be a member.
+// lease table. If another replica granted the claim, the message's group is unknown, so the job is
+// scheduled in any case.
 func (b *Broker) noteRedelivery(ref storage.Ref, delay time.Duration) {
 	if delay <= 0 {
 		return
@@ -44,6 +45,7 @@ func (b *Broker) membership(ctx context.Context, ref storage.Ref) (lease.Members
 	if m, known := b.knownMembership(ref); known {
 		return m, nil
 	}
+
 	call, cancel := b.db.Statement(ctx)
 	defer cancel()
 	m, err := b.db.GetMessage(call, ref, false)
@@ -59,6 +61,7 @@ func inherit(ms []storage.NewMessage, parent lease.Membership) []storage.NewMess
 	if parent.Group == "" && parent.Batch.Key == "" {
 		return ms
 	}
+
 	ms = slices.Clone(ms)
 	for i := range ms {
 		m := &ms[i]
@@ -67,6 +70,7 @@ func inherit(ms []storage.NewMessage, parent lease.Membership) []storage.NewMess
 			m.GroupInherited = true
 			m.WireBytes += int64(len(m.GroupKey))
 		}
+
 		// A callback that joined the batch for which it waits would never run. A debounced message stands
 		// for the work of other producers too, which the batch must neither count nor cancel.
 		mayInheritBatch := m.Batch.Key == "" && !m.LeaveBatch && !m.ReplacePending
@@ -89,6 +93,7 @@ func (b *Broker) omitDeletedBatches(ctx context.Context, ms []storage.Claimed) {
 		if m.Flow.Batch.Key == "" || home == m.Ref.QueueID {
 			continue
 		}
+
 		if deleted == nil {
 			deleted = map[int64]bool{}
 		}
@@ -108,11 +113,13 @@ func (b *Broker) unknownBatch(ctx context.Context, ms []storage.NewMessage) (int
 	for i := range ms {
 		known[ms[i].Batch] = true
 	}
+
 	for i := range ms {
 		ref := awaitedBatch(&ms[i])
 		if ref.Key == "" || known[ref] {
 			continue
 		}
+
 		_, err := b.ReadBatch(ctx, ref)
 		if errors.Is(err, storage.ErrBatchNotFound) {
 			return i, nil

@@ -56,6 +56,7 @@ func (b *Broker) enqueue(ctx context.Context, c access.Caller, list string, ms [
 	if ctx, err = b.access.BeginBatch(ctx, &c, access.ActEnqueue, len(ms)); err != nil {
 		return res, err
 	}
+
 	v := api.Validator{AllowReservedKeys: opts.AllowReservedKeys, Reached: b.db.Clock.Reached(ctx)}
 	v.Messages(list, ms, b.cfg.MaxPayloadBytes)
 	if err := cmp.Or(c.Validate(), v.Err()); err != nil {
@@ -64,12 +65,15 @@ func (b *Broker) enqueue(ctx context.Context, c access.Caller, list string, ms [
 	if i, field, err := b.access.AuthorizeTargets(ctx, c, ms); err != nil {
 		return res, api.AsError(err).At(api.ItemPrefix(list, i) + field)
 	}
+
 	if len(ms) == 0 {
 		err = b.db.Clock.Fill(ctx, &res.Now)
 		return res, err
 	}
+
 	ms, spans := b.tracer.StartEnqueue(ctx, ms)
 	defer func() { telemetry.EndEnqueue(ctx, spans, res.Items, err) }()
+
 	for try := 1; ; try++ {
 		res, err = b.insert(ctx, c, list, ms, opts)
 		if !errors.Is(err, storage.ErrQueueNotFound) || try == enqueueAttempts {
@@ -93,6 +97,7 @@ func (b *Broker) insert(ctx context.Context, c access.Caller, list string, ms []
 	if opts.OnlyQueueID != 0 && ms[0].QueueID != opts.OnlyQueueID {
 		return res, api.QueueNotFound(ms[0].Queue)
 	}
+
 	// Reserve capacity first, so that no queue is created for a request that fails because an
 	// existing queue is full.
 	var held catalog.Reservation
@@ -100,6 +105,7 @@ func (b *Broker) insert(ctx context.Context, c access.Caller, list string, ms []
 	if err := b.catalog.Admit(ctx, &c, &held, queues, ms, ""); err != nil {
 		return res, b.access.OverQuota(ctx, &c, ms[0].Queue, err)
 	}
+
 	if len(missing) > 0 {
 		if opts.ExistingQueuesOnly {
 			return res, api.QueueNotFound(missing[0].Name)
@@ -115,6 +121,7 @@ func (b *Broker) insert(ctx context.Context, c access.Caller, list string, ms []
 	if res, err = b.batcher.Enqueue(ctx, c.FairnessKey, ms); err != nil {
 		return storage.EnqueueResult{}, err
 	}
+
 	for i := range res.Items {
 		switch res.Items[i].Status {
 		case storage.EnqueueKeyReused:
@@ -137,6 +144,7 @@ func (b *Broker) createQueues(
 	if i := conflictingKey(ms); i >= 0 {
 		return batchKeyReused(i, len(ms))
 	}
+
 	i, err := b.unknownBatch(ctx, ms)
 	if err != nil {
 		return err
@@ -144,6 +152,7 @@ func (b *Broker) createQueues(
 	if i >= 0 {
 		return api.BatchUnknown(ms[i].Queue).At(api.ItemPrefix(list, i) + "after_batch")
 	}
+
 	t, err := b.catalog.For(c).CreateTargets(ctx, ms, missing, queues, new(api.MaxNewQueues))
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Field != "" || t.Field == "batch_queue") {
 		return e.At(api.ItemPrefix(list, t.Index) + t.Field)
@@ -179,6 +188,7 @@ func batchKeyReused(index, size int) error {
 func (b *Broker) afterEnqueue(ms []storage.NewMessage, res storage.EnqueueResult) {
 	b.db.Clock.Observe(res.Now, b.now())
 	b.recorder.Enqueued(ms, func(i int) bool { return res.Items[i].Status == storage.EnqueueDuplicate })
+
 	earliest := map[int64]time.Time{}
 	for i, item := range res.Items {
 		if item.Status != storage.EnqueueInserted {
@@ -189,10 +199,12 @@ func (b *Broker) afterEnqueue(ms []storage.NewMessage, res storage.EnqueueResult
 		if item.Replaced > 0 {
 			b.recorder.Queue(id, ms[i].Queue).Replaced(int64(item.Replaced))
 		}
+
 		if t, ok := earliest[id]; !ok || item.ReadyTime.Before(t) {
 			earliest[id] = item.ReadyTime
 		}
 	}
+
 	for id, ready := range earliest {
 		b.dispatch.ReadyAt(id, ready, res.Now)
 	}

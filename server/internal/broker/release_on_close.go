@@ -25,6 +25,7 @@ func (s *session) endLeases(ctx context.Context) {
 	for _, held := range byQueue {
 		pages = slices.AppendSeq(pages, slices.Chunk(held, releasePageSize))
 	}
+
 	for _, page := range pages {
 		if err := s.endLeasePage(ctx, page); err != nil {
 			s.log.WarnContext(ctx, "cannot end the leases of a closed Heartbeat stream; they will expire", "error", err)
@@ -40,6 +41,7 @@ func (s *session) endLeases(ctx context.Context) {
 func (s *session) endLeasePage(ctx context.Context, held []lease.Held) error {
 	call, cancel := s.db.Statement(ctx)
 	defer cancel()
+
 	queueID := held[0].Claim.Ref.QueueID
 	p := storage.ListMessagesParams{QueueID: queueID, States: []storage.State{storage.StateProcessing}, Limit: len(held)}
 	for _, h := range held {
@@ -49,6 +51,7 @@ func (s *session) endLeasePage(ctx context.Context, held []lease.Held) error {
 	if err != nil {
 		return err
 	}
+
 	leaseEnds := make(map[storage.Ref]time.Time, len(held))
 	for i := range stored.Messages {
 		leaseEnds[stored.Messages[i].Ref] = stored.Messages[i].LeaseEnd
@@ -63,10 +66,12 @@ func (s *session) endLeasePage(ctx context.Context, held []lease.Held) error {
 	if len(items) == 0 {
 		return nil
 	}
+
 	res, err := s.batcher.Renew(call, s.caller.FairnessKey, items)
 	if err != nil {
 		return err
 	}
+
 	s.dispatch.LeasesShortened(items, res)
 	for _, r := range res.Items {
 		if r.Status == storage.ItemApplied {

@@ -52,12 +52,14 @@ func (b *Broker) Renew(ctx context.Context, c access.Caller, queue string, rs []
 	if ctx, err = b.access.BeginBatch(ctx, &c, access.ActRenew, len(rs)); err != nil {
 		return res, err
 	}
+
 	var v api.Validator
 	v.Queue("queue", queue)
 	v.Count("items", len(rs))
 	if err := cmp.Or(c.Validate(), v.Err()); err != nil {
 		return res, err
 	}
+
 	if res, err = b.renew(ctx, c, queue, rs, nil); err == nil {
 		err = b.db.Clock.Fill(ctx, &res.Now)
 	}
@@ -71,14 +73,17 @@ func (b *Broker) renew(ctx context.Context, c access.Caller, queue string, rs []
 	if len(rs) == 0 {
 		return RenewResult{}, nil
 	}
+
 	out := RenewResult{Items: make([]Renewed, len(rs))}
 	for i := range rs {
 		out.Items[i].Claim = rs[i].Claim
 	}
+
 	q, mayBeStale, err := b.catalog.For(c).Find(ctx, queue)
 	if err != nil {
 		return out, err
 	}
+
 	valid := make([]storage.Renewal, 0, len(rs))
 	for i := range rs {
 		r, err := parseRenewal(q, rs[i])
@@ -107,15 +112,17 @@ func (b *Broker) renew(ctx context.Context, c access.Caller, queue string, rs []
 	if err != nil {
 		return out, err
 	}
+
 	if q.MaxAttemptDuration > 0 {
 		b.markTimedOut(ctx, q.ID, len(valid), func(i int) (storage.Ref, *storage.LostCause) { return valid[i].Ref, &res.Items[i].Cause })
 	}
 	if i := slices.IndexFunc(res.Items, func(r storage.Renewed) bool { return r.Status == storage.ItemApplied }); i >= 0 {
 		b.Workers.Renewed(workerKey(&c, queue, ""), valid[i].Ref.Position)
 	}
+
 	out.Now = res.Now
 	anchor := b.db.Clock.Anchor(ctx, res.Now, sent)
-	next := 0
+	next := 0 // index in res.Items, which omits the invalid renewals
 	for i := range out.Items {
 		item := &out.Items[i]
 		if item.Err != nil {
@@ -127,6 +134,7 @@ func (b *Broker) renew(ctx context.Context, c access.Caller, queue string, rs []
 			b.metrics.RenewalsLost.Inc()
 			continue
 		}
+
 		b.metrics.RenewalsOK.Inc()
 		item.LeaseEnd = r.LeaseEnd
 		item.deadline = anchor.Add(r.LeaseEnd.Sub(res.Now))
@@ -147,6 +155,7 @@ func parseRenewal(q storage.Queue, r Renewal) (storage.Renewal, error) {
 	if !api.InQueue(q, ref) {
 		return storage.Renewal{}, api.MessageNotFound()
 	}
+
 	renewal := storage.Renewal{
 		Ref: ref, Token: token, Lease: r.Lease, MaxLease: q.MaxLease, MaxAttemptDuration: q.MaxAttemptDuration, Checkpoint: r.Checkpoint,
 	}
@@ -159,6 +168,7 @@ func (b *Broker) renewLeases(ctx context.Context, c access.Caller, items []stora
 	if err != nil {
 		return res, err
 	}
+
 	for i, r := range res.Items {
 		ref := items[i].Ref
 		switch r.Status {
@@ -189,6 +199,7 @@ func (b *Broker) markTimedOut(ctx context.Context, queueID int64, n int, item fu
 		if ref.QueueID != queueID || *cause != storage.LostLeaseExpired {
 			continue
 		}
+
 		lookups++
 		call, cancel := b.db.Statement(ctx)
 		m, err := b.db.GetMessage(call, ref, false)
@@ -206,6 +217,7 @@ func (b *Broker) markTimedOut(ctx context.Context, queueID int64, n int, item fu
 // so it also wakes their WaitMessage calls.
 func (b *Broker) forgetLeases(refs ...storage.Ref) {
 	b.finishes.changed(refs)
+
 	start := 0
 	for i, ref := range refs {
 		if i+1 == len(refs) || refs[i+1].QueueID != ref.QueueID {

@@ -68,11 +68,13 @@ func (b *Broker) Settle(ctx context.Context, c access.Caller, ss []Settlement) (
 	if ctx, err = b.access.BeginBatch(ctx, &c, access.ActSettle, len(ss)); err != nil {
 		return res, err
 	}
+
 	var v api.Validator
 	checkSettlementCounts(&v, "items", ss)
 	if err := cmp.Or(c.Validate(), v.Err()); err != nil {
 		return res, err
 	}
+
 	if res, err = b.settle(ctx, c, "items", ss); err == nil {
 		err = b.db.Clock.Fill(ctx, &res.Now)
 	}
@@ -89,6 +91,7 @@ func (b *Broker) SettleOne(ctx context.Context, c access.Caller, s Settlement) (
 	if err := c.Validate(); err != nil {
 		return storage.Settled{}, now, err
 	}
+
 	res, err := b.settle(ctx, c, "", []Settlement{s})
 	return res.Items[0].Settled, res.Now, cmp.Or(err, res.Items[0].Err)
 }
@@ -112,6 +115,7 @@ func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.
 		v.Invalid("action", "is required; set one of complete, retry, dead_letter or release")
 		return out
 	}
+
 	v.Queue("queue", s.Queue)
 	out.Ref, out.Token = v.Claim(s.Claim)
 	v.Payload("result", s.Result, maxPayload)
@@ -137,6 +141,7 @@ func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.
 	if s.Action == storage.ActionRetry && (s.ReasonCode == api.CodeUnhandled || s.ReasonCode == api.CodeResultDropped) {
 		v.Invalid("reason_code", "is %q, which only the server sets; choose another code", s.ReasonCode)
 	}
+
 	if s.ResultError != "" {
 		// Storage ignores an empty error, which is what remains of a text of NUL bytes.
 		out.Error = cmp.Or(v.ErrorText("result_error", s.ResultError), "the result was dropped")
@@ -145,6 +150,7 @@ func parseSettlement(v *api.Validator, s *Settlement, maxPayload int64) storage.
 			v.Invalid("result_error", "cannot be combined with result; set only one of them")
 		}
 	}
+
 	if s.UnhandledError != "" {
 		out.Error = cmp.Or(v.ErrorText("unhandled_error", s.UnhandledError), "no handler")
 		out.ReasonCode = api.CodeUnhandled
@@ -225,6 +231,7 @@ func (b *Broker) settle(ctx context.Context, c access.Caller, list string, ss []
 	for i := range ss {
 		sb.out.Items[i].Claim = ss[i].Claim
 	}
+
 	for i := range ss {
 		if err := sb.add(ctx, i); err != nil {
 			return sb.out, err
@@ -233,6 +240,7 @@ func (b *Broker) settle(ctx context.Context, c access.Caller, list string, ss []
 	if err := sb.flush(ctx); err != nil {
 		return sb.out, err
 	}
+
 	for _, i := range sb.postponed {
 		// Other items have committed, so a failure here must not fail the whole request.
 		if err := cmp.Or(sb.add(ctx, i), sb.flush(ctx)); err != nil {
@@ -261,10 +269,12 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 		b.out.Items[i].Err = v.Err()
 		return nil
 	}
+
 	if denied := b.authorizeItem(ctx, i); denied != nil {
 		b.out.Items[i].Err = denied
 		return nil //nolint:nilerr // a denial fails only this item
 	}
+
 	name := b.in[i].Queue
 	mayBeStale := !api.InQueue(b.queue, s.Ref) && !b.queueIsCurrent
 	if name != b.queue.Name || mayBeStale {
@@ -283,6 +293,7 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 		b.out.Items[i].Err = api.MessageNotFound()
 		return nil
 	}
+
 	if len(s.FollowUps) > 0 {
 		parent, err := b.membership(ctx, s.Ref)
 		if err != nil {
@@ -294,11 +305,13 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 			b.catalog.Release(held, nil, nil)
 			return err
 		}
+
 		if b.held == nil {
 			b.held = map[int]*catalog.Reservation{}
 		}
 		b.held[len(b.pending)] = held
 	}
+
 	b.pending = append(b.pending, s)
 	b.index = append(b.index, i)
 	return nil
@@ -324,15 +337,18 @@ func (b *settleBatch) flush(ctx context.Context) error {
 	}
 	b.pending = nil
 	b.index = nil
+
 	results, now, err := b.apply(ctx, sent, index)
 	if err != nil {
 		b.releaseHeld(nil, nil)
 		return err
 	}
 	b.releaseHeld(sent, results)
+
 	for _, id := range b.timeLimited {
 		b.markTimedOut(ctx, id, len(sent), func(k int) (storage.Ref, *storage.LostCause) { return sent[k].Ref, &results[k].Cause })
 	}
+
 	b.out.Now = now
 	for k := range results {
 		r := &results[k]
@@ -348,6 +364,7 @@ func (b *settleBatch) flush(ctx context.Context) error {
 			b.afterFollowUps(ctx, sent[k].FollowUps, r)
 		}
 	}
+
 	b.record(sent, results, index)
 	b.announceSettled(sent, results, index, now)
 	return nil
@@ -364,6 +381,7 @@ func (b *settleBatch) apply(ctx context.Context, sent []storage.Settlement, inde
 	if err := b.unhandled.Plan(ctx, sent, planned); err != nil {
 		return nil, time.Time{}, err
 	}
+
 	results, now, err := b.batcher.Settle(ctx, b.caller.FairnessKey, sent)
 	if err == nil {
 		b.replayUnhandled(ctx, sent, planned, results)
@@ -379,6 +397,7 @@ func (b *settleBatch) replayUnhandled(ctx context.Context, sent []storage.Settle
 		if results[k].Status != storage.ItemSettled {
 			continue
 		}
+
 		other := storage.Settlement{Ref: sent[k].Ref, Token: sent[k].Token, Action: storage.ActionRelease}
 		if sent[k].Action == storage.ActionRelease {
 			other.Action = storage.ActionRetry
@@ -407,6 +426,7 @@ func (b *settleBatch) record(sent []storage.Settlement, results []storage.Settle
 			q.Refused(r.Status)
 			continue
 		}
+
 		b.recordAttempt(q, s, r)
 		run++
 		lastOfRun := k+1 == len(sent) || sent[k+1].Ref.QueueID != s.Ref.QueueID || !sameResult(r, &results[k+1])
@@ -464,6 +484,7 @@ func (b *settleBatch) announceSettled(sent []storage.Settlement, results []stora
 			b.noteRedelivery(s.Ref, results[k].AvailableTime.Sub(now))
 		}
 	}
+
 	b.forgetLeases(ended...)
 	b.leases.Unwatch(decided)
 
@@ -474,6 +495,7 @@ func (b *settleBatch) announceSettled(sent []storage.Settlement, results []stora
 		if r.Status != storage.ItemApplied {
 			continue
 		}
+
 		if !b.in[index[k]].UnhandledSince.IsZero() {
 			b.dispatch.Yield(id, b.in[index[k]].Delay)
 		}

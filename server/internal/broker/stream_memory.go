@@ -89,6 +89,7 @@ func (a *streamAccount) wait(ctx context.Context) error {
 		}
 		freed := m.freed
 		m.mu.Unlock()
+
 		select {
 		case <-freed:
 		case <-ctx.Done():
@@ -110,6 +111,7 @@ func (a *streamAccount) admit(n int64) error {
 	m := a.pool
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	used, limit := a.shareLocked()
 	if n > smallRequest {
 		underPressure := !a.hasRoomLocked() || m.used >= m.limit
@@ -119,6 +121,7 @@ func (a *streamAccount) admit(n int64) error {
 				"resend it on a new stream, send smaller requests or raise --max-stream-bytes", n)
 		}
 	}
+
 	a.addLocked(n)
 	return nil
 }
@@ -141,6 +144,7 @@ func (a *streamAccount) addLocked(n int64) {
 	if n == 0 || a.closed {
 		return
 	}
+
 	m := a.pool
 	a.used += n
 	m.used += n
@@ -152,6 +156,7 @@ func (a *streamAccount) addLocked(n int64) {
 	if m.byOwner[a.key.owner] == 0 {
 		delete(m.byOwner, a.key.owner)
 	}
+
 	m.gauge.Set(float64(m.used))
 	if n < 0 && m.freed != nil {
 		close(m.freed)

@@ -28,6 +28,7 @@ func (b *Broker) locate(ctx context.Context, c access.Caller, t api.Target) (ref
 		ref, err = r.Message(ctx, t.Queue, t.MessageID)
 		return ref, nil, err
 	}
+
 	var v api.Validator
 	v.Queue("queue", t.Queue)
 	v.Name("idempotency_key", t.IdempotencyKey)
@@ -37,8 +38,10 @@ func (b *Broker) locate(ctx context.Context, c access.Caller, t api.Target) (ref
 	if err := v.Err(); err != nil {
 		return storage.Ref{}, nil, err
 	}
+
 	call, cancel := b.db.Statement(ctx)
 	defer cancel()
+
 	// The key is looked up after each search of the incoming table, because rows move in that
 	// direction. A search may skip a row that another replica is moving. The next lookup waits for
 	// that replica, and the second search finds the row if it rolled back.
@@ -53,6 +56,7 @@ func (b *Broker) locate(ctx context.Context, c access.Caller, t api.Target) (ref
 				return ref, nil, err
 			}
 		}
+
 		// A refusal counts only after that lookup, because the key may have been committed again.
 		if refused != nil {
 			return storage.Ref{}, refused, nil
@@ -60,6 +64,7 @@ func (b *Broker) locate(ctx context.Context, c access.Caller, t api.Target) (ref
 		if searches == maxSearches {
 			return storage.Ref{}, nil, api.MessageNotFound()
 		}
+
 		if refused, err = b.ingestReference(call, t.Queue, t.IdempotencyKey); err != nil {
 			return storage.Ref{}, nil, err
 		}

@@ -58,6 +58,7 @@ func (b *Broker) WaitMessage(ctx context.Context, c access.Caller, t api.Target,
 	if ctx, err = b.access.Begin(ctx, &c, access.ActWaitMessage); err != nil {
 		return res, err
 	}
+
 	var v api.Validator
 	v.Queue("queue", t.Queue)
 	v.NonNegative("wait_ms", int64(wait))
@@ -67,10 +68,12 @@ func (b *Broker) WaitMessage(ctx context.Context, c access.Caller, t api.Target,
 	if err := b.access.Authorize(ctx, &c, t.Queue); err != nil {
 		return res, err
 	}
+
 	wait = min(wait, b.cfg.MaxWait)
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, deadline.Sub(b.now())-dispatch.MinDeadline)
 	}
+
 	if wait > 0 {
 		var release func(*error)
 		if ctx, release, err = b.access.Hold(ctx, &c, access.WaiterSlot); err != nil {
@@ -82,14 +85,16 @@ func (b *Broker) WaitMessage(ctx context.Context, c access.Caller, t api.Target,
 		}
 		defer b.dispatch.Unreserve(ctx)
 	}
+
 	if res, err = b.awaitFinish(ctx, c, t, wait); err != nil {
 		return WaitResult{}, err
 	}
 	if err := b.access.Interrupted(ctx, &c); err != nil {
 		return WaitResult{}, err
 	}
-	// Reading a result is routine for a producer, so only an admin's request is audited.
+
 	err = b.db.Clock.Fill(ctx, &res.Now)
+	// Reading a result is routine for a producer, so only an admin's request is audited.
 	if !res.Refused && c.Principal != nil && c.Principal.Allows(auth.Admin, t.Queue) {
 		b.access.AuditRead(ctx, c, t.Queue, len(res.Result) > 0, err, "message_id", wireid.Message(res.Ref))
 	}
@@ -102,6 +107,7 @@ func (b *Broker) WaitMessage(ctx context.Context, c access.Caller, t api.Target,
 func (b *Broker) awaitFinish(ctx context.Context, c access.Caller, t api.Target, wait time.Duration) (WaitResult, error) {
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
+
 	ref, refused, err := b.locate(ctx, c, t)
 	if err != nil {
 		return WaitResult{}, err
@@ -115,10 +121,12 @@ func (b *Broker) awaitFinish(ctx context.Context, c access.Caller, t api.Target,
 			CreateTime: refused.CreateTime,
 		}, nil
 	}
+
 	// Register for wake-ups before first reading the message, so that a settlement after that read
 	// is not missed.
 	w := b.finishes.add(ref)
 	defer b.finishes.remove(ref, w)
+
 	for {
 		res, err := b.readOutcome(ctx, c, t.Queue, ref)
 		if err != nil {
@@ -127,6 +135,7 @@ func (b *Broker) awaitFinish(ctx context.Context, c access.Caller, t api.Target,
 		if res.Finished() || wait <= 0 {
 			return res, nil
 		}
+
 		w.state.Store(int32(res.State))
 		select {
 		case err := <-w.wake:
@@ -156,6 +165,7 @@ func (b *Broker) readOutcome(ctx context.Context, c access.Caller, queue string,
 	if !api.InQueue(q, ref) {
 		return WaitResult{}, api.MessageNotFound()
 	}
+
 	call, cancel := b.db.Statement(ctx)
 	defer cancel()
 	m, err := b.db.GetMessage(call, ref, false)
@@ -171,6 +181,7 @@ func (b *Broker) readOutcome(ctx context.Context, c access.Caller, queue string,
 		ReplacedBy: m.Flow.ReplacedBy,
 		Progress:   m.Progress,
 	}
+
 	switch m.State {
 	case storage.StateCompleted:
 		res.Result = m.Result

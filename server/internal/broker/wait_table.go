@@ -87,6 +87,7 @@ func (t *waitTable) poll(ctx context.Context, b *Broker) {
 	t.mu.Lock()
 	all := slices.Collect(maps.Keys(t.byRef))
 	t.mu.Unlock()
+
 	for refs := range slices.Chunk(all, api.MaxBatchItems) {
 		states, err := b.unfinished(ctx, refs)
 		t.mu.Lock()

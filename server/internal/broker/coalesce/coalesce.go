@@ -129,12 +129,14 @@ func LaneNames() []string {
 func New(ctx context.Context, cfg Config) *Batcher {
 	b := &Batcher{cfg: cfg, caps: cfg.Store.Capabilities(), lanes: map[string]anyLane{}, lockedKeys: lockedKeys{now: cfg.Now}}
 	ctx, b.cancel = context.WithCancel(ctx)
+
 	concurrency := 1
 	items := maxBatchItems
 	if cfg.Disabled {
 		concurrency = unbatchedConcurrency
 		items = 1
 	}
+
 	b.enqueue = addLane(ctx, b, "enqueue", concurrency, items, b.runEnqueue)
 	b.enqueueKeyed = addLane(ctx, b, "enqueue_keyed", concurrency, items, b.runEnqueue)
 	b.enqueueIdempotent = addLane(ctx, b, "enqueue_idempotent", concurrency, items, b.runEnqueue)

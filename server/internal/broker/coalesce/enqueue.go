@@ -33,6 +33,7 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 			l = b.enqueueKeyed
 		}
 	}
+
 	err := storage.ErrLocked
 	if l != b.enqueueIdempotent || !b.lockedKeys.containsAny(ms) {
 		err = l.do(ctx, key, size, call)
@@ -57,6 +58,7 @@ func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key f
 	began := b.cfg.Now()
 	err := storage.ErrLocked
 	deadline := began.Add(defaultLockTimeout)
+
 	for last := false; !last && errors.Is(err, storage.ErrLocked) && ctx.Err() == nil; {
 		wasLocked := b.lockedKeys.containsAny(call.messages)
 		released := false
@@ -66,10 +68,12 @@ func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key f
 			if released {
 				return nil
 			}
+
 			timeout := enqueueLockTimeout(b.lockWait.queuedCalls())
 			last = timeout == 0 || !now.Add(timeout).Before(deadline)
 			return l.doAlone(gate.From(ctx), call, lockPolicy{timeout: timeout})
 		})
+
 		if released {
 			deadline = b.cfg.Now().Add(defaultLockTimeout)
 			err = l.do(ctx, key, size, call)
@@ -94,6 +98,7 @@ func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPo
 	if err := b.cfg.Precede(ctx, ms, cmp.Or(p.timeout, defaultLockTimeout)); err != nil {
 		return nil, err
 	}
+
 	res, err := b.cfg.Store.Enqueue(ctx, storage.EnqueueParams{Messages: ms, LockWait: p.timeout, FindLocked: p.findLocked})
 	if err != nil {
 		if len(ms) == 1 && errors.Is(err, storage.ErrLocked) {
@@ -101,6 +106,7 @@ func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPo
 		}
 		return nil, err
 	}
+
 	var dispositions []disposition
 	refused := false
 	rest := res.Items
@@ -117,9 +123,11 @@ func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPo
 			}
 		}
 	}
+
 	if dispositions != nil {
 		return dispositions, nil
 	}
+
 	b.lockedKeys.remove(ms)
 	if refused {
 		return afterRefusal(calls), nil
@@ -156,6 +164,7 @@ func afterRefusal(calls []*enqueueCall) []disposition {
 				out[i] = rerunLast
 			}
 		}
+
 		if out[i] == rerun && slices.ContainsFunc(c.result.Items, refusedByBatch) {
 			out[i] = done
 		}

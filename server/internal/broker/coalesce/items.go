@@ -26,6 +26,7 @@ func (c *itemsCall[I, R]) finish(err error) error {
 	if err == nil || len(c.pending) == len(c.results) || errors.Is(err, storage.ErrOutcomeUnknown) {
 		return err
 	}
+
 	for i := range c.results {
 		if s := c.status(&c.results[i]); *s == 0 {
 			*s = storage.ItemUnknown
@@ -42,6 +43,7 @@ func distribute[I, R any](calls []*itemsCall[I, R], results []R, now time.Time) 
 		sent := c.pending
 		c.pending = nil
 		c.now = now
+
 		for i := range c.results {
 			if *c.status(&c.results[i]) != 0 {
 				continue

@@ -147,6 +147,7 @@ func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) erro
 	user := gate.From(ctx)
 	key.owner = user.Owner()
 	t := &ticket[C]{call: call, user: user, key: key, size: size, result: make(chan error, 1)}
+
 	l.mu.Lock()
 	switch g := l.groupOf(key); {
 	case l.closed:
@@ -176,11 +177,13 @@ func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) erro
 		l.push(g, t)
 		l.mu.Unlock()
 	}
+
 	select {
 	case err := <-t.result:
 		return err
 	case <-ctx.Done():
 	}
+
 	l.mu.Lock()
 	if t.elem != nil {
 		l.remove(t)
@@ -200,6 +203,7 @@ func (l *lane[C]) doAlone(u gate.User, call C, p lockPolicy) error {
 	l.work.Add(1)
 	l.mu.Unlock()
 	defer l.work.Done()
+
 	dispositions, err := l.runStatement(u, []C{call}, p)
 	if dispositions != nil && dispositions[0] != done {
 		return storage.ErrLocked
@@ -215,6 +219,7 @@ func (l *lane[C]) admits(key flowKey, size weight) bool {
 	conn := l.conns[flowKey{owner: key.owner, conn: key.conn}]
 	items := share.Room(key.owner, int64(owner.items), int64(l.maxQueued.items-l.queued.items))
 	bytes := share.Room(key.owner, owner.bytes, l.maxQueued.bytes-l.queued.bytes)
+
 	if conn.items == 0 {
 		return items > 0 && bytes > 0
 	}
@@ -231,6 +236,7 @@ func (l *lane[C]) groupOf(key flowKey) *group {
 	if l.maxBatch.items == 1 {
 		id.owner = key.owner
 	}
+
 	if g := l.groups[id]; g != nil {
 		return g
 	}
@@ -260,6 +266,7 @@ func (l *lane[C]) push(g *group, t *ticket[C]) {
 		f.elem = u.flows.PushBack(f)
 		l.flows[t.key] = f
 	}
+
 	t.queuedAt = l.now()
 	t.elem = f.tickets.PushBack(t)
 	l.account(t, 1)
@@ -271,6 +278,7 @@ func (l *lane[C]) remove(t *ticket[C]) {
 	f.tickets.Remove(t.elem)
 	t.elem = nil
 	l.account(t, -1)
+
 	if f.tickets.Len() == 0 {
 		u := f.group.turns[t.key.owner]
 		u.flows.Remove(f.elem)
@@ -304,6 +312,7 @@ func addWeight[K comparable](m map[K]weight, key K, delta weight) {
 func (l *lane[C]) next(g *group) []*ticket[C] {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	var batch []*ticket[C]
 	var size weight
 	quantum := max(1, l.maxBatch.items/10)
@@ -322,13 +331,15 @@ func (l *lane[C]) next(g *group) []*ticket[C] {
 				batch = append(batch, t)
 				size = size.plus(t.size)
 			}
-			// The turn is used even if the next call does not fit, or a flow of large calls would
-			// start every batch.
+
+			// Move the flow and its principal to the back after every call, because the loop returns
+			// as soon as a call does not fit. A flow of large calls would otherwise start every batch.
 			u.flows.MoveToBack(f.elem)
 			g.order.MoveToBack(u.elem)
 			l.remove(t)
 		}
 	}
+
 	if len(batch) == 0 {
 		l.stop(g)
 	}
@@ -385,16 +396,20 @@ func (l *lane[C]) execute(batch []*ticket[C], isolateBy time.Time) {
 		items += t.size.items
 	}
 	l.metrics.Batched(l.name, len(calls), items)
+
 	policy := lockPolicy{timeout: batchLockTimeout}
 	if !isolateBy.IsZero() {
 		policy = lockPolicy{timeout: shortLockTimeout, findLocked: true}
 	}
-	// A lane with a single group needs few connections and serves everyone. Other lanes run as many
-	// statements as a principal has queues or calls.
+
+	// A lane with a single group needs few connections and serves all principals, so its statements
+	// are charged to the server. Other lanes can run a statement for each of a principal's queues
+	// or calls, so theirs are charged to the principal of the first call.
 	var user gate.User
 	if l.perQueue || l.maxBatch.items == 1 {
 		user = batch[0].user
 	}
+
 	dispositions, err := l.runStatement(user, calls, policy)
 	timedOut := errors.Is(err, storage.ErrLocked)
 	switch {
@@ -446,8 +461,10 @@ func (l *lane[C]) route(batch []*ticket[C], dispositions []disposition, isolateB
 	for i, d := range dispositions {
 		groups[d] = append(groups[d], batch[i])
 	}
+
 	complete(groups[done], nil)
 	complete(groups[locked], storage.ErrLocked)
+
 	for _, group := range groups[rerun : rerunLast+1] {
 		if len(group) == len(batch) {
 			complete(group, errors.New("batch: the database call completed none of the requests in the batch"))

@@ -20,11 +20,13 @@ func (b *Batcher) Renew(ctx context.Context, conn any, items []storage.Renewal) 
 	for i := range items {
 		size.bytes += int64(len(items[i].Checkpoint.Data))
 	}
+
 	err := b.renew.do(ctx, flowKey{queue: items[0].Ref.QueueID, conn: conn}, size, call)
 	if errors.Is(err, storage.ErrLocked) && ctx.Err() == nil {
 		b.cfg.Metrics.Batched(b.lockWait.name, 1, len(call.pending))
 		err = b.renew.doAlone(gate.User{}, call, lockPolicy{})
 	}
+
 	if err := call.finish(err); err != nil {
 		return storage.RenewResult{}, err
 	}

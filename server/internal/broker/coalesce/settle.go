@@ -37,6 +37,7 @@ func (b *Batcher) Settle(ctx context.Context, conn any, items []storage.Settleme
 		}
 		indexes[kind] = append(indexes[kind], i)
 	}
+
 	for kind := range indexes {
 		if len(indexes[kind]) == len(items) {
 			return b.settleKind(ctx, conn, kind, items)
@@ -59,15 +60,18 @@ func (b *Batcher) settleMixed(
 		failure   error
 		succeeded bool
 	)
+
 	for kind, index := range indexes {
 		if len(index) == 0 {
 			continue
 		}
+
 		part := make([]storage.Settlement, len(index))
 		for k, i := range index {
 			part[k] = items[i]
 			out[i].Status = storage.ItemUnknown
 		}
+
 		wg.Go(func() {
 			results, now, err := b.settleKind(ctx, conn, kind, part)
 			mu.Lock()
@@ -85,6 +89,7 @@ func (b *Batcher) settleMixed(
 		})
 	}
 	wg.Wait()
+
 	if !succeeded || errors.Is(failure, storage.ErrOutcomeUnknown) {
 		return nil, time.Time{}, failure
 	}
@@ -96,6 +101,7 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 		pending: items, results: make([]storage.Settled, len(items)),
 		status: func(s *storage.Settled) *storage.ItemStatus { return &s.Status },
 	}
+
 	l := b.settle[kind]
 	key := flowKey{queue: items[0].Ref.QueueID, conn: conn}
 	size := weight{}
@@ -106,6 +112,7 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 			size = size.plus(weight{1, it.FollowUps[k].WireBytes})
 		}
 	}
+
 	if kind == withFollowUps {
 		ctx = gate.With(ctx, gate.From(ctx).Unreserved()) // an enqueue must not take a reserved connection
 	}
@@ -118,6 +125,7 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 	default:
 		err = b.lockWait.do(ctx, key, size, func() error { return l.doAlone(gate.From(ctx).Unreserved(), call, lockPolicy{}) })
 	}
+
 	if err := call.finish(err); err != nil {
 		return nil, time.Time{}, err
 	}
@@ -133,11 +141,13 @@ func (b *Batcher) runSettle(ctx context.Context, calls []*settleCall, p lockPoli
 	if err := b.cfg.Precede(ctx, followUps, cmp.Or(p.timeout, defaultLockTimeout)); err != nil {
 		return nil, err
 	}
+
 	start := b.cfg.Now()
 	res, err := b.cfg.Store.Settle(ctx, storage.SettleParams{Items: items, LockWait: p.timeout})
 	if err != nil {
 		return nil, err
 	}
+
 	b.cfg.Settled(res, b.cfg.Now().Sub(start))
 	return distribute(calls, res.Items, res.Now), nil
 }

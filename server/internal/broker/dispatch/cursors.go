@@ -220,6 +220,7 @@ func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
 		}
 		low[s.priority] = s.sortKey
 	}
+
 	out := make([]storage.ScanCursor, 0, len(c.byPriority))
 	for priority, cur := range c.byPriority {
 		p := cur.sortKey
@@ -239,15 +240,18 @@ func (c *cursors) begin(p *storage.ClaimParams, now time.Time, long, listening b
 	p.ScanFrom = c.snapshot(now)
 	p.DueFrom = c.due
 	p.DuePosition = c.duePosition
+
 	c.markUnchecked(p.DueFrom)
 	for _, f := range p.ScanFrom {
 		c.markUnchecked(f.ReadyTime)
 	}
+
 	c.inRescan = long || !now.Before(c.rescanAt)
 	if !c.inRescan {
 		return
 	}
 	c.rescanAt = now.Add(rescanInterval)
+
 	start := c.recent
 	if long {
 		start = earliest(start, c.unchecked)
@@ -255,6 +259,7 @@ func (c *cursors) begin(p *storage.ClaimParams, now time.Time, long, listening b
 	if start.IsZero() {
 		return
 	}
+
 	if !start.After(p.DueFrom) {
 		p.DueFrom = start
 		p.DuePosition = 0
@@ -294,9 +299,11 @@ func (c *cursors) end(from []storage.ScanCursor, res storage.ClaimResult) (valid
 		c.reset()
 		return false
 	}
+
 	if c.inRescan || c.recent.IsZero() {
 		c.recent = res.Now.Add(-rescanMargin)
 	}
+
 	limit := keyAt(res.Now.Add(-minCursorLag))
 	advance := func(from, to sortKey) sortKey { return from.max(to.min(c.scanRewind)).min(limit) }
 	due := c.dueKey()
@@ -304,10 +311,12 @@ func (c *cursors) end(from []storage.ScanCursor, res storage.ClaimResult) (valid
 		due = advance(due, limit)
 	}
 	c.setDue(due.min(limit))
+
 	c.scanCount++
 	for _, position := range res.Requeued {
 		c.unpin(position)
 	}
+
 	var last *storage.Message
 	for _, call := range res.Calls {
 		if call.Status != storage.ClaimServed {
@@ -322,6 +331,7 @@ func (c *cursors) end(from []storage.ScanCursor, res storage.ClaimResult) (valid
 			}
 		}
 	}
+
 	stoppedEarly := last != nil && !res.End
 	if c.inRescan && stoppedEarly {
 		// The rescan may have stopped before it reached the cursors. Move them back to its start, so
@@ -332,12 +342,14 @@ func (c *cursors) end(from []storage.ScanCursor, res storage.ClaimResult) (valid
 			}
 		}
 	}
+
 	if res.End && c.byPriority[0] == nil {
 		// Create a cursor for the default priority, even though this scan claimed no such message.
 		// Without this, a replica that loses every message to other replicas would have no cursor, and
 		// all its scans would start at the beginning of the index.
 		c.touch(0)
 	}
+
 	for priority, cur := range c.byPriority {
 		p := cur.sortKey
 		switch {
@@ -349,6 +361,7 @@ func (c *cursors) end(from []storage.ScanCursor, res storage.ClaimResult) (valid
 		}
 		cur.sortKey = advance(cur.sortKey, p)
 	}
+
 	if !res.FirstDue.IsZero() {
 		c.waitAtFirstDue(res)
 	}
@@ -391,6 +404,7 @@ func (c *cursors) touch(priority int32) {
 	if len(c.byPriority) <= maxCursors {
 		return
 	}
+
 	oldest := priority
 	for p, o := range c.byPriority {
 		if o.lastUsed < c.byPriority[oldest].lastUsed {
@@ -417,11 +431,13 @@ func (c *cursors) endProbe(res storage.ProbeReadyResult) (found bool) {
 	if c.probeValid {
 		c.unchecked = c.nextUnchecked
 	}
+
 	limit := keyAt(res.Now.Add(-minCursorLag)).min(c.probeRewind)
 	if !res.Due.IsZero() {
 		found = res.Due.Before(c.due)
 		c.rewindDue(res.Due)
 	}
+
 	for _, r := range res.Priorities {
 		cur := c.byPriority[r.Priority]
 		switch {

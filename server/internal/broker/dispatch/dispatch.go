@@ -2,9 +2,7 @@
 //
 // Each queue has a FIFO list of waiting Claim calls (waiters) and, while that list is not empty,
 // one poller goroutine. The poller performs scans: a scan is one Store.Claim on behalf of many
-// waiters. The poller scans when a call arrives, when [Dispatcher.Announce] reports new messages,
-// or when a known delay or lease expires. Because announcements can be lost, it also scans every
-// PollInterval. Idle queues share one statement for that purpose (quiet.go).
+// waiters. The comment on the queue type explains what starts a scan.
 //
 // All state is in memory and affects only timing; the database decides which call gets a message.
 // See docs/internals/scan-cursors.md.
@@ -120,7 +118,8 @@ type Config struct {
 	// MaxWireBytes, if set, limits the encoded size of the messages that one claim query returns
 	// (C13). The first message is returned even if it alone exceeds the limit.
 	MaxWireBytes int64
-	// Gate, if set, is [gate.Gate.Do].
+	// Gate, if set, runs call once the principal of ctx may take a database connection, as
+	// [gate.Gate.Do] does.
 	Gate func(ctx context.Context, op storeop.Op, call func() error) error
 	// Faulty, if set, reports that the database is known to be unable to confirm writes.
 	Faulty func() bool
@@ -295,6 +294,7 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	if w == nil {
 		return Result{Empty: DeadlineTooShort}, nil
 	}
+
 	wait := w.until.Sub(w.since)
 	if !req.Uncounted {
 		if !d.take(ctx, d.slots) {
@@ -302,6 +302,7 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 		}
 		defer d.slots.Release(w.user.Owner(), 1)
 	}
+
 	q, entered := d.enter(w, wait > 0) //nolint:contextcheck // the poller outlives the caller
 	if !entered {
 		return Result{Empty: Draining}, nil
@@ -334,6 +335,7 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 func (d *Dispatcher) newWaiter(ctx context.Context, req *Request) *waiter {
 	now := d.cfg.Now()
 	w := &waiter{req: *req, user: gate.From(ctx).Unreserved(), since: now, until: now.Add(min(req.Wait, d.cfg.MaxWait)), result: make(chan reply, 1)}
+
 	if deadline, ok := ctx.Deadline(); ok {
 		last := deadline.Add(-MinDeadline)
 		if last.Before(now) {
@@ -356,6 +358,7 @@ func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool) {
 		return nil, false
 	}
 	d.waiters.Add(1)
+
 	q := d.byName[w.req.Name]
 	if q == nil {
 		q = newQueue(d, w.req.Name)
@@ -364,6 +367,7 @@ func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool) {
 	if id := w.req.Queue.ID; id != 0 {
 		d.index(q, id)
 	}
+
 	q.register(w, waits)
 	return q, true
 }
@@ -374,6 +378,7 @@ func (d *Dispatcher) take(ctx context.Context, pool *share.Pool) bool {
 	if d.cfg.Allowance != nil {
 		allowance = d.cfg.Allowance(ctx)
 	}
+
 	ok := pool.TryWithin(gate.From(ctx).Owner(), allowance)
 	if !ok && d.cfg.Refused != nil {
 		d.cfg.Refused(ctx, "waiters")
@@ -411,6 +416,7 @@ func (d *Dispatcher) retire(q *queue) {
 	if q.running || d.byName[q.name] != q {
 		return
 	}
+
 	keep := q.notBefore.Sub(now)
 	// Keep the scan cursors for a while. Workers that do not long-poll leave the queue idle between
 	// calls and would otherwise always scan from the start.
@@ -424,6 +430,7 @@ func (d *Dispatcher) retire(q *queue) {
 		}
 		return
 	}
+
 	delete(d.byName, q.name)
 	delete(d.byID, q.indexedID)
 }
@@ -551,6 +558,7 @@ func (d *Dispatcher) LeasesShortened(items []storage.Renewal, res storage.RenewR
 			queues[ref.QueueID] = earliest(queues[ref.QueueID], d.cfg.Leases.Renewed(ref, r, res.Now).ReadyTime)
 		}
 	}
+
 	for id, since := range queues {
 		d.Announce(id, since)
 		time.AfterFunc(reannounceDelay, func() { d.Announce(id, since) })

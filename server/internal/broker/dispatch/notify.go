@@ -80,11 +80,13 @@ func (d *Dispatcher) receive(n storage.Notice) {
 		}
 		return // local waiters were woken when the notification was queued
 	}
+
 	d.noteSender(n.Sender)
 	d.cfg.Metrics.NotifyReceived()
 	for _, q := range n.Queues {
 		d.notified(q)
 	}
+
 	if d.cfg.OnClaimsChanged != nil && len(n.Claims) > 0 {
 		d.cfg.OnClaimsChanged(n.Claims)
 	}
@@ -105,6 +107,7 @@ func (d *Dispatcher) noteSender(sender uint64) {
 	if sender == 0 || d.senders[sender] {
 		return
 	}
+
 	switch len(d.senders) {
 	case 0:
 		close(d.peerSeen)
@@ -122,6 +125,7 @@ func (d *Dispatcher) notified(n storage.QueueReady) {
 	if q := d.queue(n.QueueID); q != nil {
 		q.wakeSince(n.ReadyTime)
 	}
+
 	d.mu.Lock()
 	if len(d.announced) >= maxAnnounced {
 		clear(d.announced)
@@ -132,6 +136,7 @@ func (d *Dispatcher) notified(n storage.QueueReady) {
 	if seen {
 		return
 	}
+
 	for _, q := range d.all() {
 		if !q.known() {
 			q.wake()
@@ -169,6 +174,7 @@ func (d *Dispatcher) send(ctx context.Context) {
 			return
 		case <-d.notify:
 		}
+
 		if d.listening.Load() {
 			select {
 			case <-d.peerSeen:
@@ -177,6 +183,7 @@ func (d *Dispatcher) send(ctx context.Context) {
 				return
 			}
 		}
+
 		n := d.takeNotice()
 		// Retry until the notification is sent. If it were dropped, other replicas would take many
 		// seconds to notice a revoked claim or a message that their scan cursors have already
@@ -194,6 +201,7 @@ func (d *Dispatcher) send(ctx context.Context) {
 			}
 			d.log.WarnContext(ctx, "notifying other replicas failed; retrying", "error", err)
 		}
+
 		_ = retry.Sleep(ctx, notifyInterval)
 	}
 }
@@ -205,6 +213,7 @@ func (d *Dispatcher) takeNotice() storage.Notice {
 	case <-d.notify: // clear the pending signal, because n includes all queued changes
 	default:
 	}
+
 	n := storage.Notice{Sender: d.sender + d.connects.Load(), Claims: slices.Collect(maps.Keys(d.claims))}
 	for id, ready := range d.pending {
 		n.Queues = append(n.Queues, storage.QueueReady{QueueID: id, ReadyTime: ready})

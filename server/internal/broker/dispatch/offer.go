@@ -26,6 +26,7 @@ func (q *queue) offerLocally(id int64, since time.Time) bool {
 	if !q.running || q.info.ID != id || q.limit != storage.LimitNone {
 		return false
 	}
+
 	if q.offer == nil {
 		o := &offer{}
 		o.timer = time.AfterFunc(maxOffer, func() {
@@ -39,6 +40,7 @@ func (q *queue) offerLocally(id int64, since time.Time) bool {
 		})
 		q.offer = o
 	}
+
 	q.offer.since = earliest(q.offer.since, since)
 	q.rewindAndWake(since)
 	return true

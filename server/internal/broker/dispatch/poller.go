@@ -26,6 +26,7 @@ func (q *queue) run() {
 			q.d.retire(q)
 			return
 		}
+
 		cause, wait := q.next(q.d.cfg.Now())
 		id := q.info.ID
 		q.mu.Unlock()
@@ -33,6 +34,7 @@ func (q *queue) run() {
 			q.sleep(wait)
 			continue
 		}
+
 		if q.d.pacer != nil && !q.d.cfg.NoBatching {
 			q.d.pacer.Pace(q.d.base, id)
 		}
@@ -60,6 +62,7 @@ func (q *queue) start() {
 	if q.empty && q.stopped.Add(emptyTTL).After(q.d.cfg.Now()) {
 		return
 	}
+
 	q.empty = false
 	q.due = time.Time{}
 	q.retryAt = time.Time{}
@@ -88,13 +91,16 @@ func (q *queue) next(now time.Time) (Cause, time.Duration) {
 	if q.scanWanted {
 		return q.cause, 0
 	}
+
 	if q.pollAt.IsZero() {
 		q.pollAt = now.Add(q.pollDelay())
 	}
+
 	due := q.due
 	if !due.IsZero() && due.Before(q.yieldUntil) {
 		due = due.Add(q.yield)
 	}
+
 	// A lookup counts as a poll, so that the interval also adapts to the messages that it finds.
 	at := earliest(q.pollAt, q.lookupAt)
 	cause := CausePoll
@@ -139,7 +145,7 @@ type scan struct {
 	offer          *offer
 	expectsMessage bool   // a delay or lease has expired, so a message is expected
 	retried        bool   // an earlier scan missed an expected message
-	longRescan     bool   // see queue.delayLongRescan
+	longRescan     bool   // the scan rereads what the cursors have passed since the last ready probe
 	lastSeq        uint64 // queue.seq when the scan began
 	freed          uint64 // queue.freed when the scan began
 }
@@ -150,12 +156,14 @@ func (q *queue) scanOnce(cause Cause) {
 			return
 		}
 	}
+
 	q.d.cfg.Leases.Expire() // let this scan see expired leases even if their timer is late (C3)
 	s := q.prepare(cause)
 	if len(s.calls) == 0 {
 		s.offer.end(false)
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(gate.With(q.d.base, s.calls[0].user), q.d.cfg.StatementTimeout)
 	defer cancel()
 	if before := q.d.cfg.BeforeClaim; before != nil {
@@ -170,6 +178,7 @@ func (q *queue) scanOnce(cause Cause) {
 	if q.d.cfg.Gate != nil {
 		s.params.Gate = func(work func() error) error { return q.d.cfg.Gate(ctx, storeop.ClaimAlone, work) }
 	}
+
 	q.d.cfg.Metrics.Statement(string(s.cause))
 	s.sent = q.d.cfg.Now()
 	res, err := q.d.store.Claim(ctx, s.params)
@@ -184,6 +193,7 @@ func (q *queue) scanOnce(cause Cause) {
 	if err == nil && len(res.Calls) != len(s.calls) {
 		err = fmt.Errorf("claim: storage returned %d results for %d calls", len(res.Calls), len(s.calls))
 	}
+
 	if res.QueueVersion != 0 && q.d.cfg.Confirm != nil {
 		q.d.cfg.Confirm(q.name, s.params.QueueID, res.QueueVersion, s.sent)
 	}
@@ -197,6 +207,7 @@ func (q *queue) scanOnce(cause Cause) {
 			}
 		}
 	}
+
 	for _, a := range q.distribute(s, res, err) {
 		q.d.Unclaim(a) // acquires Dispatcher.mu, so q.mu must not be held
 	}
@@ -206,6 +217,7 @@ func (q *queue) scanOnce(cause Cause) {
 // waiting, and the poller looks up the queue by name again, in case it has been re-created (I2).
 func (q *queue) forgetID(s *scan) {
 	q.d.cfg.Forget(q.name)
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, w := range s.calls {
@@ -215,6 +227,7 @@ func (q *queue) forgetID(s *scan) {
 			w.state = stateDone
 		}
 	}
+
 	q.info = storage.Queue{}
 	q.notBefore = q.d.cfg.Now().Add(minBackoff) // avoids a busy loop if the lookup returns the same id
 	q.requestScan(CauseCall)
@@ -234,6 +247,7 @@ func (q *queue) resolve(cause Cause) bool {
 	present := q.all()
 	user := q.user()
 	q.mu.Unlock()
+
 	ctx, cancel := context.WithTimeoutCause(gate.With(q.d.base, user), q.d.cfg.StatementTimeout, store.ErrStatementTimeout)
 	defer cancel()
 	info, ok, err := q.d.cfg.Resolve(ctx, q.name)
@@ -243,6 +257,7 @@ func (q *queue) resolve(cause Cause) bool {
 		q.d.index(q, info.ID)
 		q.d.mu.Unlock()
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err != nil {
@@ -250,6 +265,7 @@ func (q *queue) resolve(cause Cause) bool {
 		return false
 	}
 	q.errorBackoff = 0
+
 	if !ok {
 		for _, w := range present {
 			if w.state == stateWaiting {
@@ -260,6 +276,7 @@ func (q *queue) resolve(cause Cause) bool {
 		q.finishExpired()
 		return false
 	}
+
 	q.setInfo(info)
 	q.requestScan(cause)
 	return true
@@ -300,21 +317,25 @@ func (q *queue) all() []*waiter {
 func (q *queue) prepare(cause Cause) *scan {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	now := q.d.cfg.Now()
 	s := &scan{cause: cause, unscannedOnly: q.unscannedOnly}
 	s.params = storage.ClaimParams{QueueID: q.info.ID, MaxWireBytes: q.d.cfg.MaxWireBytes, Combine: !q.d.cfg.NoBatching}
+
 	s.expectsMessage = q.expiryPending
 	q.expiryPending = false
 	if !q.due.IsZero() && !q.due.After(now) {
 		s.expectsMessage = true
 	}
 	s.retried = !q.retryAt.IsZero() && !q.retryAt.After(now)
+
 	// This scan replaces the scheduled ones, so clear their times. Its result, or a concurrent
 	// enqueue, schedules new scans as needed.
 	q.due = time.Time{}
 	q.retryAt = time.Time{}
 	q.limitAt = time.Time{}
 	q.clearScanRequest()
+
 	if q.lastScanEnd.Add(cursorTTL).Before(now) {
 		// The cursors may have passed claimable messages, because the periodic search for skipped
 		// messages does not run while the queue is idle.
@@ -328,6 +349,7 @@ func (q *queue) prepare(cause Cause) *scan {
 	s.freed = q.freed
 	s.offer = q.offer
 	q.offer = nil
+
 	rows := 0
 	ids := map[storage.ClaimID]bool{}
 	for _, w := range q.all() {
@@ -335,6 +357,7 @@ func (q *queue) prepare(cause Cause) *scan {
 			q.finishLate(w)
 			continue
 		}
+
 		id := w.req.ClaimID
 		needsNoScan := s.unscannedOnly && w.scanned
 		idInScan := id != (storage.ClaimID{}) && ids[id]
@@ -347,6 +370,7 @@ func (q *queue) prepare(cause Cause) *scan {
 		if w.req.MaxPayloadBytes > 0 && len(s.calls) > 0 {
 			break
 		}
+
 		if id != (storage.ClaimID{}) {
 			ids[id] = true
 		}
@@ -358,10 +382,12 @@ func (q *queue) prepare(cause Cause) *scan {
 			Max: want, Lease: w.lease, WorkerID: w.req.WorkerID, ClaimID: id,
 			MaxPayloadBytes: w.req.MaxPayloadBytes,
 		})
+
 		if w.req.MaxPayloadBytes > 0 || q.d.cfg.NoBatching {
 			break
 		}
 	}
+
 	if len(s.calls) == 0 && q.waiting.Len() > 0 {
 		// This scan has no waiters and will not run. The scheduled scan times were cleared above,
 		// and only a scan's result restores them, so request another scan.
@@ -386,10 +412,13 @@ func (q *queue) finishLate(w *waiter) {
 func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancelled []Result) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
+	// Space out long rescans in proportion to their duration, even if this one failed.
 	if s.longRescan {
 		q.activeSince = time.Time{}
 		q.delayLongRescan(max(rescanInterval, scanPace.After(q.d.cfg.Now().Sub(s.sent))))
 	}
+
 	if err != nil {
 		// The failed statement may have committed, or a failover may have lost earlier commits.
 		// Either can leave claimable messages that the scan cursors have already passed, so search
@@ -399,6 +428,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 		q.fail(s.calls, err)
 		return nil
 	}
+
 	q.lastScanEnd = q.d.cfg.Now()
 	if !q.cursors.end(s.params.ScanFrom, res) {
 		q.requestScan(CauseWake)
@@ -406,11 +436,13 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	if s.params.QueueID != q.info.ID {
 		q.cursors.reset() // the queue was replaced during the scan
 	}
+
 	q.now = res.Now
 	q.sent = s.sent
 	q.nextReady = res.NextReady
 	q.errorBackoff = 0
 	q.notBefore = time.Time{}
+
 	delivered := 0
 	unserved := 0
 	for i, w := range s.calls {
@@ -433,6 +465,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 					a.Now = claimed // the queue's maximum attempt duration shortened the lease (R8)
 				}
 			}
+
 			a.GroupRate = q.info.MayHaveGroupRate()
 			q.d.cfg.Leases.Granted(out.Messages, a.Now)
 			if len(out.Messages) == 0 {
@@ -442,6 +475,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 			if w.cancelled {
 				cancelled = append(cancelled, a)
 			}
+
 			// Other waiters with this claim id are retries of the same request. Scan again so that
 			// they receive the same messages.
 			if q.ids[w.req.ClaimID] > 0 {
@@ -457,6 +491,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 			}
 		}
 	}
+
 	q.scheduleNext(s, res, delivered, unserved)
 	q.finishExpired()
 	return cancelled
@@ -491,11 +526,13 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 		q.noteActivity()
 	}
 	q.adaptPollInterval(s.cause, delivered)
+
 	q.limit = res.Limit
 	if q.limit != storage.LimitNone {
 		q.scheduleLimited(s, res, now)
 		return
 	}
+
 	servedAllBeforeEnd := unserved == 0 && !res.End
 	cutShortAfterProgress := res.More && delivered > 0
 	if servedAllBeforeEnd || cutShortAfterProgress {
@@ -506,12 +543,14 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 		}
 		return
 	}
+
 	if !res.NextReady.IsZero() && res.NextReady.After(res.Now) {
 		at := now.Add(res.NextReady.Sub(res.Now))
 		if q.due.IsZero() || at.Before(q.due) {
 			q.due = at
 		}
 	}
+
 	// If a delay or lease has expired but the scan claimed nothing, the message's row may be locked,
 	// or the message may have only just become claimable. Scan again with backoff.
 	overdue := !res.NextReady.IsZero() && !res.NextReady.After(res.Now)
@@ -527,6 +566,7 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 			q.retryAt = now.Add(maxBackoff)
 		}
 	}
+
 	q.markScanned(s)
 	q.empty = !q.scanWanted
 }
@@ -546,6 +586,7 @@ func (q *queue) scheduleLimited(s *scan, res storage.ClaimResult, now time.Time)
 		q.retryBackoff = min(max(2*q.retryBackoff, minBackoff), maxBackoff)
 		q.limitAt = now.Add(q.retryBackoff)
 	}
+
 	q.markScanned(s)
 	if res.Limit == storage.LimitInFlight && q.freed != s.freed {
 		// A lease ended during the scan, so the queue may already be below max_in_flight again.
@@ -571,6 +612,7 @@ func (q *queue) markScanned(s *scan) {
 			again = true
 		}
 	}
+
 	if again && !q.scanWanted {
 		q.requestScan(CauseMore)
 		q.unscannedOnly = true
@@ -631,6 +673,7 @@ func (q *queue) fail(ws []*waiter, err error) {
 		}
 		q.finish(w, reply{err: err})
 	}
+
 	q.empty = false // the queue's contents and next ready time are now unknown
 	q.errorBackoff = min(max(2*q.errorBackoff, minBackoff), maxBackoff)
 	q.notBefore = q.d.cfg.Now().Add(q.errorBackoff)

@@ -39,12 +39,14 @@ func (q *queue) maybeProbe(now time.Time) {
 	if q.probing || q.info.ID == 0 || q.probeAt.After(now) {
 		return
 	}
+
 	// Schedule the next probe provisionally, with the maximum interval. When the current probe
 	// ends, runProbe reschedules the next one. If q.probeAt was moved to an earlier time meanwhile,
 	// runProbe does not postpone it.
 	q.probing = true
 	q.probeAt = now.Add(maxProbeInterval)
 	scheduled := q.probeAt
+
 	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.cursors.snapshot(now), DueBelow: q.cursors.due}
 	q.cursors.beginProbe()
 	q.d.work.begin()
@@ -55,6 +57,7 @@ func (q *queue) runProbe(u gate.User, p storage.ProbeReadyParams, scheduled time
 	defer q.d.work.end()
 	ctx, cancel := context.WithTimeout(gate.With(q.d.base, u), q.d.cfg.StatementTimeout)
 	defer cancel()
+
 	began := q.d.cfg.Now()
 	res, err := q.probeWithRecover(ctx, p)
 	now := q.d.cfg.Now()
@@ -62,17 +65,21 @@ func (q *queue) runProbe(u gate.User, p storage.ProbeReadyParams, scheduled time
 		q.d.log.WarnContext(ctx, "periodic check for claimable messages failed; retrying",
 			"queue", q.name, "error", err)
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	minDelay := minProbeInterval + time.Duration(q.d.cfg.Jitter()*float64(maxProbeInterval-minProbeInterval))
 	found := err == nil && q.info.ID == p.QueueID && q.cursors.endProbe(res)
 	if err != nil || found {
 		// A probe stops at the message that it finds, and so has not seen the leases after it.
 		minDelay = probeRetryDelay
 	} else if !res.NextLeaseEnd.IsZero() {
-		// Nobody announces the end of a lease whose replica has stopped.
+		// Probe again when the next lease ends. If the replica that granted it has stopped, no other
+		// replica has a timer for it.
 		minDelay = min(minDelay, max(res.NextLeaseEnd.Sub(res.Now), probeRetryDelay))
 	}
+
 	rest := scanPace.After(now.Sub(began))
 	delay := max(rest, minDelay)
 	q.probing = false
@@ -82,6 +89,7 @@ func (q *queue) runProbe(u gate.User, p storage.ProbeReadyParams, scheduled time
 	if !broughtForward || next.Before(q.probeAt) {
 		q.probeAt = next
 	}
+
 	if found {
 		q.invalidate()
 	}
@@ -121,6 +129,7 @@ func (q *queue) delayLongRescan(d time.Duration) {
 // noteActivity brings the next probe forward (W7). q.mu must be held.
 func (q *queue) noteActivity() {
 	q.delayLongRescan(rescanInterval)
+
 	now := q.d.cfg.Now()
 	if q.activeSince.IsZero() {
 		q.activeSince = now

@@ -46,10 +46,43 @@ type reply struct {
 
 // queue holds the waiters and polling state of one queue. Its time fields use the local clock
 // unless noted, and are zero when unset.
+//
+// While the queue has waiters, its poller (run) alternates between sleeping and scanning. Two
+// things start a scan, and next chooses between them:
+//
+//	          +--> request: scanWanted is set ---+
+//	event ----+                                  +--> wait until notBefore --> scan
+//	  ^       +--> timer: the earliest expires --+                              |
+//	  |                                                                         |
+//	  +------------------------------ its result -------------------------------+
+//
+// These events request a scan (requestScan), by Cause:
+//
+//	call   A Claim call arrives, unless it is a long poll and the queue is known to be empty.
+//	       Waiters remain after a failure, or share the claim id of a call that was just served.
+//	wake   Messages are announced, or the queue is created or changed.
+//	       The ready probe finds a message that the cursors skipped.
+//	       A lease ends while the queue is at max_in_flight.
+//	       The notification connection is reopened, or the database clock was set back.
+//	timer  A lease that this replica granted or renewed expires, unless its message is known to be
+//	       a member of a group.
+//	more   The last scan may have left ready messages, or left out a waiter that needs a scan.
+//	poll   The shared poll of idle queues (watchIdle) no longer finds the queue quiet.
+//
+// These are the timers. A scan clears them when it begins, except that it restarts pollAt.
+//
+//	timer  due       The next delayed message becomes ready.
+//	       retryAt   A scan missed a message that should be ready, and its backoff has elapsed.
+//	       limitAt   The in-flight or rate limit may allow more claims.
+//	poll   pollAt    The polling interval has elapsed. This finds messages whose announcement was
+//	                 lost. The shared poll postpones it for as long as the queue stays quiet.
+//	       lookupAt  A waiter's claim id must be looked up, although the queue is empty.
+//
+// After an error, notBefore holds back every scan until the backoff has elapsed. Code outside the
+// poller that requests a scan or changes a timer sends on signal, so that the poller chooses again.
 type queue struct {
-	d    *Dispatcher
-	name string
-	// signal interrupts the poller's sleep.
+	d      *Dispatcher
+	name   string
 	signal chan struct{}
 	// indexedID is the queue's key in Dispatcher.byID. Dispatcher.mu guards it.
 	indexedID int64
@@ -61,8 +94,7 @@ type queue struct {
 	seq     uint64 // sequence number of the newest waiter
 	running bool
 
-	// scanWanted requests an immediate scan. unscannedOnly restricts that scan to waiters that have
-	// not had one yet.
+	// unscannedOnly restricts the requested scan to waiters that have not had one yet.
 	scanWanted    bool
 	cause         Cause
 	unscannedOnly bool
@@ -72,11 +104,13 @@ type queue struct {
 	empty   bool
 	stopped time.Time
 
-	due          time.Time // when the next delayed message becomes ready
-	retryAt      time.Time // when to scan again for a message that should be ready but was missed
-	pollAt       time.Time // next fallback poll
-	lookupAt     time.Time // latest time of the scan that looks up the waiters' claim ids
-	limitAt      time.Time // when the in-flight or rate limit may allow more claims
+	// These are the timers that start a scan.
+	due      time.Time
+	retryAt  time.Time
+	pollAt   time.Time
+	lookupAt time.Time
+	limitAt  time.Time
+
 	probeAt      time.Time // next search for messages that the cursors skipped
 	busyProbeAt  time.Time // earliest time to which noteActivity may bring probeAt forward
 	longRescanAt time.Time // earliest time of the next long rescan
@@ -87,12 +121,13 @@ type queue struct {
 
 	poll, retryBackoff, errorBackoff time.Duration
 
-	// If due is before yieldUntil, its scan is late by yield. See Dispatcher.Yield.
+	// If due is before yieldUntil, its scan is delayed by yield, so that other replicas can claim the
+	// message first.
 	yieldUntil time.Time
 	yield      time.Duration
 
 	cursors       cursors
-	offer         *offer        // awaits the next scan
+	offer         *offer        // a notification that is held back until the next scan has run
 	limit         storage.Limit // the limit that cut the last scan short
 	freed         uint64        // number of leases reported as ended
 	expiryPending bool          // a lease has expired since the last scan began
@@ -116,22 +151,26 @@ func newQueue(d *Dispatcher, name string) *queue {
 func (q *queue) register(w *waiter, waits bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if w.req.Queue.ID != 0 {
 		q.setInfo(w.req.Queue)
 	}
 	if q.info.ID != 0 && !q.setLease(w) {
 		return
 	}
+
 	q.seq++
 	w.seq = q.seq
 	w.elem = q.waiting.PushBack(w)
 	if w.req.ClaimID != (storage.ClaimID{}) {
 		q.ids[w.req.ClaimID]++
 	}
+
 	running := q.running
 	if !running {
 		q.start()
 	}
+
 	// A long poll needs no initial scan if the queue is known to be empty.
 	switch {
 	case !q.empty || !waits:
@@ -141,6 +180,7 @@ func (q *queue) register(w *waiter, waits bool) {
 	default:
 		q.scheduleLookup(w)
 	}
+
 	if !running {
 		q.d.work.begin()
 		go q.run()
@@ -167,6 +207,7 @@ func (q *queue) setInfo(info storage.Queue) {
 	if !changed {
 		return
 	}
+
 	q.cursors.reset()
 	q.probeAt = time.Time{}
 	q.empty = false
@@ -234,6 +275,7 @@ func (q *queue) finishEmpty(w *waiter, why Empty) {
 	case q.limit == storage.LimitRate:
 		why = RateLimit
 	}
+
 	a := Result{Empty: why}
 	if w.scanned {
 		a.Now = q.now
@@ -357,12 +399,14 @@ func (q *queue) renewed(position int64) {
 func (q *queue) leaseExpired(l lease.Lease) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	now := q.d.cfg.Now()
 	if l.ReadyTime.IsZero() {
 		q.probeAt = q.probeSoon(now)
 	} else {
 		q.cursors.pin(l.Ref.Position, l.Priority, sortKey{l.ReadyTime.UnixMicro(), l.Ref.Position}, now.Add(pinTTL))
 	}
+
 	q.expiryPending = true
 	q.empty = false
 	if q.running {
@@ -376,6 +420,7 @@ func (q *queue) settled(refs []storage.Ref) {
 	for _, ref := range refs {
 		q.cursors.unpin(ref.Position)
 	}
+
 	q.freed += uint64(len(refs))
 	if q.limit == storage.LimitInFlight {
 		q.invalidate()

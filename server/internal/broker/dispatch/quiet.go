@@ -31,10 +31,12 @@ func (d *Dispatcher) watchIdle(ctx context.Context) {
 			}
 			q.mu.Unlock()
 		}
+
 		quiet := d.findQuiet(ctx, slices.Collect(maps.Keys(idle)))
 		for id, q := range idle {
 			q.polled(quiet[id], began)
 		}
+
 		took := d.cfg.Now().Sub(began)
 		pause = max(interval-took, 2*took)
 	}
@@ -43,6 +45,7 @@ func (d *Dispatcher) watchIdle(ctx context.Context) {
 func (d *Dispatcher) findQuiet(ctx context.Context, ids []int64) map[int64]storage.QuietQueue {
 	ctx, cancel := context.WithTimeout(ctx, d.cfg.StatementTimeout)
 	defer cancel()
+
 	quiet := map[int64]storage.QuietQueue{}
 	for chunk := range slices.Chunk(ids, maxRows) {
 		if len(chunk) >= minIdle {
@@ -60,9 +63,13 @@ func (q *queue) polled(res storage.QuietQueue, began time.Time) {
 	if res.ID != 0 && q.d.cfg.Confirm != nil {
 		q.d.cfg.Confirm(q.name, res.ID, res.Version, began)
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	// A local enqueue sets q.due without a scan, possibly to a later time than res.NextReady.
+
+	// The poll may be postponed only if the poller will wake up for the next delayed message.
+	// Compare with q.nextReady, because a local enqueue sets q.due without a scan, possibly to a
+	// later time than res.NextReady.
 	hasTimer := !q.due.IsZero() && !q.nextReady.IsZero()
 	timerSet := res.NextReady.IsZero() || (hasTimer && !res.NextReady.Before(q.nextReady))
 	switch {

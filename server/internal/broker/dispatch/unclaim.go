@@ -21,6 +21,7 @@ func (d *Dispatcher) Unclaim(a Result) {
 	if len(a.Messages) == 0 || a.Replayed {
 		return
 	}
+
 	p := storage.UnclaimParams{QueueID: a.queueID, ClaimID: a.claimID, ClaimTimes: map[storage.Ref]time.Time{}}
 	var refs []storage.Ref
 	for _, m := range a.Messages {
@@ -28,6 +29,7 @@ func (d *Dispatcher) Unclaim(a Result) {
 		refs = append(refs, m.Message.Ref)
 		p.ClaimTimes[m.Message.Ref] = m.Message.ClaimTime
 	}
+
 	began := d.cfg.Now()
 	d.persist(p.QueueID, d.cfg.StatementTimeout, func(ctx context.Context) error {
 		res, err := d.store.Unclaim(ctx, p)
@@ -37,6 +39,7 @@ func (d *Dispatcher) Unclaim(a Result) {
 		if err != nil {
 			return err
 		}
+
 		d.cfg.Metrics.Unclaimed(res.Unclaimed, nil)
 		if res.Unclaimed > 0 {
 			d.Settled(refs...)
@@ -51,6 +54,7 @@ func (d *Dispatcher) unclaimFailed(p storage.ClaimParams, res storage.ClaimResul
 	for i, out := range res.Calls {
 		d.Unclaim(Result{Messages: out.Messages, Replayed: out.Status != storage.ClaimServed, queueID: p.QueueID, claimID: p.Calls[i].ClaimID})
 	}
+
 	if res.FindUnconfirmed == nil {
 		return
 	}
@@ -78,6 +82,7 @@ func (d *Dispatcher) revive(ctx context.Context, queueID int64, refs []storage.R
 		if m.Attempt >= m.MaxAttempts || expired {
 			continue
 		}
+
 		p := storage.RedriveParams{QueueID: queueID, Messages: []storage.Message{m}, MaxAttempts: m.MaxAttempts - m.Attempt}
 		if res, err := d.store.Redrive(ctx, p); len(res.Changed) == 0 {
 			return cmp.Or(err, storage.ErrLocked)
@@ -94,9 +99,11 @@ func (d *Dispatcher) persist(queueID int64, timeout time.Duration, try func(cont
 	if d.closed {
 		return // the leases will expire
 	}
+
 	d.work.begin()
 	go func() {
 		defer d.work.end()
+
 		var err error
 		for n := range (retry.Policy{Delay: minBackoff, MaxDelay: maxBackoff, JitterPercent: 20}).Attempts(d.base) {
 			// An unconfirmed try has probably taken effect. Repeating it matters only after a failover, and
@@ -107,11 +114,13 @@ func (d *Dispatcher) persist(queueID int64, timeout time.Duration, try func(cont
 				err = try(ctx)
 				cancel()
 			}
+
 			transient := errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown)
 			if !transient || (d.draining.Load() && n >= drainRetries) {
 				break
 			}
 		}
+
 		if err != nil {
 			d.cfg.Metrics.Unclaimed(0, err)
 			d.log.WarnContext(d.base, "cannot return undelivered messages to the queue; their leases will expire", "queue_id", queueID, "error", err)

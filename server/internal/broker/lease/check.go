@@ -61,6 +61,7 @@ func (t *Table) Run(ctx context.Context) {
 	defer t.timer.Stop()
 	var remaining []storage.HeldClaim // claims that the current poll has yet to check
 	var spent time.Duration
+
 	for ctx.Err() == nil {
 		if claims := t.takeChanged(); len(claims) > 0 {
 			t.check(ctx, claims)
@@ -70,6 +71,7 @@ func (t *Table) Run(ctx context.Context) {
 			spent += t.check(ctx, take(&remaining, pageSize))
 			continue
 		}
+
 		var wait time.Duration
 		remaining, wait = t.nextPoll(spent)
 		spent = 0
@@ -86,6 +88,7 @@ func (t *Table) Run(ctx context.Context) {
 func (t *Table) takeChanged() []storage.HeldClaim {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	claims := map[storage.HeldClaim]struct{}{}
 	for ref := range t.changed {
 		if len(claims) >= pageSize {
@@ -105,14 +108,17 @@ func (t *Table) nextPoll(spent time.Duration) ([]storage.HeldClaim, time.Duratio
 	now := t.cfg.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if wait := max(t.pollAt.Sub(now), pollPace.After(spent)); wait > 0 && !t.pollAt.IsZero() {
 		t.pollAt = now.Add(wait)
 		return nil, wait
 	}
+
 	t.pollAt = now.Add(pollInterval)
 	if t.listening {
 		t.pollAt = now.Add(pollIntervalListening)
 	}
+
 	claims := make([]storage.HeldClaim, 0, t.watched)
 	for w := range t.watches {
 		for _, c := range w.claims {
@@ -177,6 +183,7 @@ func (c *claim) report(s *status) {
 	default:
 		return
 	}
+
 	w.pending = append(w.pending, Revocation{Ref: c.entry.Ref, Token: c.token, Lost: lost})
 	w.pendingAt = s.dbNow
 	signal(w.ready)

@@ -128,6 +128,7 @@ func (t *Table) Granted(ms []storage.Claimed, dbNow time.Time) {
 	now := t.cfg.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for i := range ms {
 		m := &ms[i].Message
 		e := t.activate(m.Ref)
@@ -135,6 +136,7 @@ func (t *Table) Granted(ms []storage.Claimed, dbNow time.Time) {
 			continue
 		}
 		t.dropExpiredClaims(e, dbNow) // the previous lease's expiry timer may not have fired yet
+
 		e.Priority = m.Priority
 		e.ReadyTime = m.ReadyTime
 		if membership := MembershipOf(m); membership != (Membership{}) {
@@ -144,6 +146,7 @@ func (t *Table) Granted(ms []storage.Claimed, dbNow time.Time) {
 			e.tokenPrefix = prefix
 			e.claimTime = dbNow.UnixMicro()
 		}
+
 		t.schedule(e, m.LeaseEnd, dbNow, now)
 	}
 }
@@ -220,10 +223,12 @@ func (t *Table) Expire() {
 func (t *Table) popExpired(now time.Time) (expired []Lease) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.timerAt.After(now) {
 		t.timer.Reset(t.timerAt.Sub(now)) // the timer may have fired before Config.Now reached timerAt
 		return nil
 	}
+
 	t.timerAt = time.Time{}
 	for len(t.heap) > 0 {
 		first := t.heap[0]
@@ -235,12 +240,14 @@ func (t *Table) popExpired(now time.Time) (expired []Lease) {
 		if first.stale() {
 			continue
 		}
+
 		e := first.entry
 		if e.active {
 			expired = append(expired, e.Lease)
 		}
 		e.end = time.Time{}
 		t.dropExpiredClaims(e, e.dbEnd)
+
 		// If another request shortened the lease, a stream may still be watching the claim with the
 		// original, later end time. Schedule another expiry to stop watching the claim at that
 		// time.
@@ -250,6 +257,7 @@ func (t *Table) popExpired(now time.Time) (expired []Lease) {
 				break
 			}
 		}
+
 		t.deactivate(e)
 	}
 	return expired
@@ -261,6 +269,7 @@ func (t *Table) activate(ref storage.Ref) *entry {
 	if len(t.entries) >= maxEntries && t.entries[ref] == nil {
 		return nil
 	}
+
 	e := t.entryFor(ref)
 	if !e.active {
 		e.active = true
@@ -299,6 +308,7 @@ func (t *Table) schedule(e *entry, dbEnd, dbNow, now time.Time) {
 		return
 	}
 	e.end = end
+
 	if len(t.heap) >= 2*len(t.entries)+staleSlack {
 		t.heap = slices.DeleteFunc(t.heap, expiry.stale)
 		heap.Init(&t.heap)

@@ -138,11 +138,13 @@ func (w *Watch) AfterRenew(items []storage.Renewal, res storage.RenewResult, err
 	now := w.table.cfg.Now()
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
+
 	for i, it := range items {
 		r := storage.Renewed{Status: storage.ItemUnknown}
 		if err == nil {
 			r = res.Items[i]
 		}
+
 		switch c := w.find(it.Ref, it.Token); {
 		case c == nil:
 		case r.Status == storage.ItemApplied:
@@ -195,10 +197,12 @@ func (w *Watch) add(ref storage.Ref, token storage.Token) {
 			tokens++
 		}
 	}
+
 	atLimit := tokens >= maxTokens || len(w.claims) >= MaxWatched || t.watched >= maxWatchedTotal
 	if w.closed || atLimit {
 		return
 	}
+
 	e := t.entryFor(ref)
 	if len(w.spare) == 0 {
 		w.spare = make([]claim, claimsPerAlloc)
@@ -232,6 +236,7 @@ func (c *claim) confirm(leaseEnd, dbNow, now time.Time) {
 	if e := c.entry; e.end.IsZero() || e.dbEnd.Before(leaseEnd) {
 		c.watch.table.schedule(e, leaseEnd, dbNow, now)
 	}
+
 	if s := c.deferred; s != nil {
 		c.deferred = nil
 		c.report(s)

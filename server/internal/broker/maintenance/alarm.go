@@ -30,12 +30,14 @@ func (a *alarm) set(d time.Duration) {
 		signal(a.rings)
 		return
 	}
+
 	at := a.now().Add(d)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.at.IsZero() && !at.Before(a.at) {
 		return
 	}
+
 	a.at = at
 	if a.timer == nil {
 		a.timer = time.AfterFunc(d, a.ring)
@@ -62,6 +64,7 @@ func (a *alarm) spaced(next step) step {
 			default:
 			}
 		}
+
 		pause, err := next(ctx, woken)
 		ended = a.now()
 		return pause, err

@@ -36,11 +36,13 @@ type clockMonitor struct {
 func (m *clockMonitor) step(r clockReading) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	last := m.last
 	m.last = r
 	if last.db.IsZero() {
 		return 0
 	}
+
 	passed := r.db.Sub(last.db)
 	least := r.began.Sub(last.ended)
 	most := r.ended.Sub(last.began)
@@ -55,6 +57,7 @@ func (r *Runner) checkClock(ctx context.Context, db, began time.Time) {
 	if step.Abs() < minClockStep {
 		return
 	}
+
 	direction := "forward"
 	if step < 0 {
 		direction = "backward"
@@ -64,6 +67,7 @@ func (r *Runner) checkClock(ctx context.Context, db, began time.Time) {
 		default:
 		}
 	}
+
 	r.clockSteps.WithLabelValues(direction).Inc()
 	r.cfg.Logger.WarnContext(ctx, "the database clock jumped, which shifts leases and delays; check time synchronization on the database host",
 		"direction", direction, "step", step.Abs().Round(time.Millisecond))
@@ -75,15 +79,17 @@ func (r *Runner) checkClock(ctx context.Context, db, began time.Time) {
 func (r *Runner) correctTimes() job {
 	var (
 		cursor storage.Ref
-		found  bool          // in this scan
-		spent  time.Duration // on this scan
+		found  bool          // the current scan has found a wrong time
+		spent  time.Duration // the total duration of the current scan's storage calls
 	)
+
 	next := func(ctx context.Context, setBack bool) (time.Duration, error) {
 		if setBack || cursor == (storage.Ref{}) {
 			cursor = storage.Ref{}
 			found = false
 			spent = 0
 		}
+
 		began := r.cfg.Now()
 		res, err := r.cfg.Store.CorrectTimes(ctx, storage.CorrectTimesParams{After: cursor, Limit: clockPageSize})
 		took := r.cfg.Now().Sub(began)
@@ -95,6 +101,7 @@ func (r *Runner) correctTimes() job {
 			}
 			return 0, err
 		}
+
 		cursor = res.Next
 		found = found || res.Found
 		spent += took
@@ -107,5 +114,6 @@ func (r *Runner) correctTimes() job {
 			return r.jitter(max(clockPace.After(spent), minClockRest), 5), err
 		}
 	}
+
 	return job{name: "clock", timeout: r.cfg.StatementTimeout, step: next, wake: r.clockSetBack}
 }

@@ -14,7 +14,7 @@ const (
 	clientTxPageSize = 500
 
 	// How long each job pauses after it has processed all of its rows.
-	sweepInterval     = maxClientTxPoll - 50*time.Millisecond // see Runner.postponed
+	sweepInterval     = maxClientTxPoll - 50*time.Millisecond // shorter, so that a sweep can replace a poll
 	keysInterval      = time.Second
 	retentionInterval = 10 * time.Second
 	backendInterval   = time.Minute
@@ -78,6 +78,7 @@ func (r *Runner) paged(name string, interval time.Duration, jitterDivisor float6
 		if failedEntirely(err) {
 			return 0, err
 		}
+
 		pause := pagePace.UpTo(r.cfg.Now().Sub(began), maxPause)
 		if !more {
 			pause = max(pause, r.jitter(interval, jitterDivisor))
@@ -96,10 +97,12 @@ func (r *Runner) polled(poll func(context.Context) (found int, more bool, err er
 		if woken {
 			pause = minClientTxPoll
 		}
+
 		// Shorter pauses are never extended. They find the rows whose notification was omitted.
 		if left := r.postponed(&r.noClientTx); left > 0 && pause == maxClientTxPoll {
 			return left, nil
 		}
+
 		found, more, err := poll(ctx)
 		switch {
 		case failedEntirely(err) && found == 0:
@@ -137,6 +140,7 @@ func (r *Runner) sweep() job {
 		if failedEntirely(err) {
 			return 0, err
 		}
+
 		cursors = res.Next
 		pause := min(r.cfg.Now().Sub(began), maxPause)
 		if len(cursors) == 0 || len(res.Swept) == 0 {
@@ -144,6 +148,7 @@ func (r *Runner) sweep() job {
 		}
 		return pause, err
 	}
+
 	return job{name: "sweep", timeout: r.cfg.StatementTimeout, step: r.sweepAlarm.spaced(next), wake: r.sweepAlarm.rings}
 }
 
@@ -154,12 +159,14 @@ func (r *Runner) sweepOnce(ctx context.Context, p storage.SweepParams) (storage.
 	if !failedEntirely(err) {
 		r.checkClock(ctx, res.Now, began)
 	}
+
 	if res.NoKeys {
 		r.noKeys.Store(&began)
 	}
 	if res.NoClientTx {
 		r.noClientTx.Store(&began)
 	}
+
 	r.cfg.Swept(ctx, res.Swept)
 	return res, err
 }
@@ -180,6 +187,7 @@ func (r *Runner) retention() job {
 		began := r.cfg.Now()
 		res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize, SearchPause: int(pagePace)})
 		r.deleted.Add(float64(res.Deleted))
+
 		if res.More || res.Deleted > 0 || err != nil {
 			interval = retentionInterval
 		}
@@ -195,6 +203,7 @@ func (r *Runner) retention() job {
 			return min(now.Sub(began), maxPause), err
 		}
 	}
+
 	return job{name: "retention", timeout: r.cfg.StatementTimeout, step: next}
 }
 
@@ -216,6 +225,7 @@ func (r *Runner) clearDeleted(ctx context.Context) (bool, error) {
 	if more {
 		return true, nil
 	}
+
 	return false, r.cfg.Prune(ctx)
 }
 

@@ -90,12 +90,14 @@ func (r *Runner) keys() job {
 		nextScan, busyUntil time.Time
 		lockedPause         time.Duration
 	)
+
 	next := func(ctx context.Context, woken bool) (time.Duration, error) {
 		interval := r.jitter(keysInterval, 20)
 		if !woken && r.postponed(&r.noKeys) > 0 {
 			more = false
 			return interval, nil
 		}
+
 		began := r.cfg.Now()
 		p := storage.SweepKeysParams{
 			Limit:    pageSize,
@@ -114,15 +116,18 @@ func (r *Runner) keys() job {
 			}
 			return 0, err
 		}
+
 		r.claimed.add(res.Retry...)
 		now := r.cfg.Now()
 		lockedPause = r.setKeysAlarm(&res, now.Sub(began), lockedPause)
+
 		if r.hurryScan.Swap(false) || res.Removed > 0 {
 			if now.After(busyUntil) {
 				nextScan = now
 			}
 			busyUntil = now.Add(2 * keyIdleTime)
 		}
+
 		busy := now.Before(busyUntil)
 		if !p.SkipScan {
 			if err == nil || res.Next != 0 {
@@ -133,6 +138,7 @@ func (r *Runner) keys() job {
 				nextScan = now.Add(pagePace.UpTo(now.Sub(began), maxPause))
 			}
 		}
+
 		moreClaimed := len(p.Claimed) == pageSize && len(res.Retry) < pageSize
 		more = res.More || moreClaimed
 		switch {
@@ -143,6 +149,7 @@ func (r *Runner) keys() job {
 		}
 		return interval, err
 	}
+
 	return job{name: "keys", timeout: r.cfg.StatementTimeout, step: r.keysAlarm.spaced(next), wake: r.keysAlarm.rings}
 }
 
@@ -157,6 +164,7 @@ func (r *Runner) setKeysAlarm(res *storage.SweepKeysResult, took, lockedPause ti
 		r.WakeKeys(wait)
 		return 0
 	}
+
 	lockedPause = min(max(2*lockedPause, keysGap), keysInterval)
 	if lockedPause < keysInterval {
 		r.WakeKeys(lockedPause)

@@ -72,18 +72,18 @@ type Runner struct {
 	wakeIngest, wakeApplyMarks chan struct{}
 	wakeDeleted                chan struct{}
 	keysAlarm, sweepAlarm      *alarm
-	// turn is held by the job whose first step is running. See [Runner.takeTurn].
+	// turn is held by the job whose first step is running, so that the jobs start one at a time.
 	turn chan struct{}
 	// added holds the jobs of other packages.
 	added []job
 	// idlePause is set by [Runner.SetIdlePause].
 	idlePause time.Duration
 	// noKeys and noClientTx hold the start of the last sweep that found no work for the keys job, and
-	// for the ingest and finish jobs. See [Runner.postponed].
+	// for the ingest and finish jobs. Those jobs skip their own polls while that sweep is recent.
 	noKeys, noClientTx atomic.Pointer[time.Time]
 	// claimed holds the groups that the keys job has yet to report to storage.
 	claimed groupSet
-	// hurryScan asks that job to scan at full pace for a while.
+	// hurryScan asks the keys job to scan at full pace for a while.
 	hurryScan atomic.Bool
 	// failing records, by job name, whether the job's last storage call failed as a whole.
 	// [Runner.report] uses it to log only the first of consecutive failures.
@@ -106,6 +106,7 @@ func New(cfg Config) *Runner {
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
+
 	r := &Runner{
 		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeApplyMarks: make(chan struct{}, 1), wakeDeleted: make(chan struct{}, 1),
 		turn:         make(chan struct{}, 1),
@@ -122,6 +123,7 @@ func New(cfg Config) *Runner {
 	}
 	r.clockSteps = counter("queuebox_clock_steps_total",
 		"Jumps of the database clock by a second or more: `forward` or `backward`.", "direction")
+
 	// Initialize metric series to zero, so that they are exported before their first increment.
 	r.clockSteps.WithLabelValues("forward")
 	r.clockSteps.WithLabelValues("backward")
@@ -190,6 +192,7 @@ type step func(ctx context.Context, woken bool) (pause time.Duration, err error)
 func (r *Runner) loop(ctx context.Context, j job) {
 	endTurn := r.takeTurn(ctx)
 	defer endTurn()
+
 	backoff := time.Second
 	woken := false
 	for ctx.Err() == nil {
@@ -200,6 +203,7 @@ func (r *Runner) loop(ctx context.Context, j job) {
 		if errors.Is(err, storage.ErrNotSupported) {
 			return
 		}
+
 		r.report(ctx, j.name, err)
 		if err == nil {
 			backoff = time.Second
@@ -207,6 +211,7 @@ func (r *Runner) loop(ctx context.Context, j job) {
 			pause = r.jitter(backoff, 5)
 			backoff = min(2*backoff, maxBackoff)
 		}
+
 		if err == nil && pause > sweepInterval/2 { // a shorter pause means that the job expects work
 			pause = max(pause, r.idlePause)
 		}
@@ -226,6 +231,7 @@ func (r *Runner) takeTurn(ctx context.Context) (end func()) {
 	case <-ctx.Done():
 		return func() {}
 	}
+
 	end = sync.OnceFunc(func() { <-r.turn })
 	time.AfterFunc(maxTurn, end)
 	return end

@@ -19,10 +19,12 @@ func (r *Runner) report(ctx context.Context, name string, err error) {
 	if err == nil || ctx.Err() != nil {
 		return
 	}
+
 	r.failures.WithLabelValues(name).Inc()
 	if logged, _ := previous.(bool); !logged && failedEntirely(err) {
 		r.cfg.Logger.WarnContext(ctx, "maintenance failed; retrying", "job", name, "error", err)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.StatementTimeout)
 	defer cancel()
 	seen := map[storage.StepError]bool{}
@@ -41,6 +43,7 @@ func (r *Runner) reportStep(ctx context.Context, job string, e *storage.StepErro
 		queue, label = r.cfg.QueueName(ctx, e.QueueID)
 	}
 	r.stepFailures.WithLabelValues(e.Step, label).Inc()
+
 	key := [2]string{e.Step, label}
 	now := r.cfg.Now()
 	previous, _ := r.stepLogged.Load(key)
@@ -66,6 +69,7 @@ func (r *Runner) Failures() (all []Failure) {
 			all = append(all, Failure{Name: job.(string)})
 		}
 	}
+
 	for key, logged := range r.stepLogged.Range {
 		if r.cfg.Now().Sub(logged.(time.Time)) < 2*stepLogInterval {
 			step := key.([2]string)

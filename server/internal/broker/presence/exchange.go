@@ -77,6 +77,7 @@ func (x *Exchange) Publish(ctx context.Context) error {
 		x.published = false
 		return x.put(ctx, x.id, nil)
 	}
+
 	rows, err := x.store.GetRecords(ctx, recordKind, []string{requestID})
 	if err != nil {
 		return err
@@ -85,6 +86,7 @@ func (x *Exchange) Publish(ctx context.Context) error {
 	if !x.published {
 		return nil
 	}
+
 	body, err := x.encode()
 	if err != nil {
 		return err
@@ -111,6 +113,7 @@ func (x *Exchange) encode() ([]byte, error) {
 	r.Workers, r.Incomplete = x.list("")
 	r.Workers = interleave(r.Workers, func(a *Activity) string { return a.Queue })
 	r.Workers = interleave(r.Workers, func(a *Activity) string { return a.Principal })
+
 	size := 0
 	for i := range r.Workers {
 		text, err := json.Marshal(&r.Workers[i])
@@ -124,6 +127,7 @@ func (x *Exchange) encode() ([]byte, error) {
 			break
 		}
 	}
+
 	return json.Marshal(r)
 }
 
@@ -171,6 +175,7 @@ func (x *Exchange) Collect(ctx context.Context) (View, error) {
 	if err != nil {
 		return v, err
 	}
+
 	switch wait, err := x.request(ctx, rows); {
 	case errors.Is(err, storage.ErrReadOnly):
 		v.warn("the workers of other replicas may be missing, because the database is read-only")
@@ -184,6 +189,7 @@ func (x *Exchange) Collect(ctx context.Context) (View, error) {
 			return v, err
 		}
 	}
+
 	for _, row := range rows {
 		var r report
 		switch age := row.Age.Abs(); {
@@ -214,6 +220,7 @@ func (x *Exchange) request(ctx context.Context, rows []storage.Record) (wait tim
 	default:
 		return 0, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for _, row := range rows {
@@ -223,6 +230,7 @@ func (x *Exchange) request(ctx context.Context, rows []storage.Record) (wait tim
 			}
 		}
 	}
+
 	return wait, x.put(ctx, requestID, []byte(body))
 }
 
@@ -235,6 +243,7 @@ func (x *Exchange) WithLocal(remote View, queue string) View {
 			v.Queues[name] = slices.Clone(list)
 		}
 	}
+
 	r := report{Replica: x.replica}
 	r.Workers, r.Incomplete = x.list(queue)
 	v.add(r, 0)

@@ -139,6 +139,7 @@ func (t *Table) expire() int {
 func (t *Table) list(queue string) (list []Activity, incomplete bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	now := t.now()
 	for k, e := range t.entries {
 		if queue != "" && k.Queue != queue {

@@ -44,6 +44,7 @@ func (p *Planner) Plan(ctx context.Context, sent []storage.Settlement, indexes [
 	if len(indexes) == 0 {
 		return nil
 	}
+
 	call, cancel := p.db.Statement(ctx)
 	defer cancel()
 	refs := map[int64][]storage.Ref{}
@@ -51,6 +52,7 @@ func (p *Planner) Plan(ctx context.Context, sent []storage.Settlement, indexes [
 		ref := sent[k].Ref
 		refs[ref.QueueID] = append(refs[ref.QueueID], ref)
 	}
+
 	found := map[storage.Ref]*storage.Message{}
 	for id, list := range refs {
 		page, err := p.db.ListMessages(call, storage.ListMessagesParams{QueueID: id, Refs: list, Limit: len(list)})
@@ -61,6 +63,7 @@ func (p *Planner) Plan(ctx context.Context, sent []storage.Settlement, indexes [
 			found[page.Messages[i].Ref] = &page.Messages[i]
 		}
 	}
+
 	for _, k := range indexes {
 		// Without a message, the settlement fails and reports why.
 		sent[k].Delay = minDelay
@@ -77,12 +80,14 @@ func (p *Planner) planOne(s *storage.Settlement, m *storage.Message) {
 	if !ok {
 		since = m.ClaimTime
 	}
+
 	age := m.ClaimTime.Sub(since)
 	if age < api.UnhandledGrace {
 		s.Error = api.UnhandledError(s.Error, since)
 		s.Delay = p.delay(m, age)
 		return
 	}
+
 	s.Action = storage.ActionRetry
 	s.HasDelay = false
 	// A dead letter does not need the time, because a redrive starts another grace period.
@@ -104,10 +109,12 @@ func (p *Planner) delay(m *storage.Message, age time.Duration) time.Duration {
 func (p *Planner) pace(queueID int64, now time.Time) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	end, known := p.paced[queueID]
 	if !known { // forget other queues whose releases are over
 		maps.DeleteFunc(p.paced, func(_ int64, end time.Time) bool { return end.Before(now) })
 	}
+
 	ahead := min(max(end.Sub(now), 0)+spacing, maxBacklogDelay)
 	p.paced[queueID] = now.Add(ahead)
 	return ahead
