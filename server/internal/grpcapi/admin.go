@@ -87,6 +87,7 @@ func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQue
 	if err != nil {
 		return nil, err
 	}
+
 	resp := &queueboxv1.GetQueueStatsResponse{
 		ReadyCount: st.Ready, DelayedCount: st.Delayed(), BlockedCount: st.Blocked, LeasedCount: st.Running,
 		ScheduledCount: st.Scheduled, RetryingCount: st.Retrying, Demand: st.Demand,
@@ -111,6 +112,7 @@ func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessag
 			return nil, err
 		}
 	}
+
 	m, err := s.admin.GetMessage(ctx, s.caller(ctx), admin.GetRequest{Target: fromTarget(req), IncludePayload: req.GetIncludePayload()})
 	if err != nil {
 		return nil, err
@@ -124,10 +126,12 @@ func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMes
 			return nil, err
 		}
 	}
+
 	filter, err := fromFilter(req.GetFilter())
 	if err != nil {
 		return nil, err
 	}
+
 	ms, next, err := s.admin.ListMessages(ctx, s.caller(ctx), admin.ListRequest{
 		Queue: req.GetQueue(), Filter: filter, IncludePayload: req.GetIncludePayload(), IncludePreview: req.GetIncludePreview(),
 		Page: api.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()},
@@ -135,6 +139,7 @@ func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMes
 	if err != nil {
 		return nil, err
 	}
+
 	out := convertAll(ms, func(m storage.Message) *queueboxv1.Message { return toMessage(req.GetQueue(), &m) })
 	return &queueboxv1.ListMessagesResponse{Messages: out, NextPageToken: next}, nil
 }
@@ -189,6 +194,7 @@ func (s *adminService) GetTransactionSql(ctx context.Context, req *queueboxv1.Ge
 	if err != nil {
 		return nil, err
 	}
+
 	resp := &queueboxv1.GetTransactionSqlResponse{ContractVersion: int32(res.Version), Dialect: dialect}
 	for _, st := range res.Statements {
 		resp.Statements = append(resp.Statements, &queueboxv1.TransactionSql{Name: st.Name, Sql: st.SQL, Parameters: st.Parameters})

@@ -103,6 +103,7 @@ func (a authenticator) rejection(ctx context.Context, method string) error {
 	if e.Cause == authn.Unavailable {
 		return &api.Error{Reason: api.ReasonIssuerUnavailable, Message: e.Message}
 	}
+
 	a.access.AuthenticationFailed(ctx, fmt.Sprintf("%.64s", method), e.Message) // truncate the name, which the client controls
 	return &api.Error{
 		Reason: api.ReasonUnauthenticated, Message: e.Message, Metadata: map[string]string{"cause": strings.ToUpper(string(e.Cause))},
@@ -126,6 +127,7 @@ func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err err
 			err = a.metrics.Recovered(p)
 		}
 	}()
+
 	if header := metadata.ValueFromIncomingContext(ctx, "authorization"); len(header) > 0 {
 		scheme, token, _ := strings.Cut(header[0], " ")
 		if len(header) > 1 || !strings.EqualFold(scheme, "Bearer") {
@@ -133,6 +135,7 @@ func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err err
 		}
 		return a.Authenticate(ctx, token, nil)
 	}
+
 	var info clientCertificateInfo
 	if p, ok := peer.FromContext(ctx); ok {
 		info, _ = p.AuthInfo.(clientCertificateInfo)

@@ -81,10 +81,12 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		track(l.conns, tcp, tcp.RemoteAddr())
 		return tcp, nil
 	}
+
 	unique := &uniqueAddrConn{conn, &struct{ net.Addr }{conn.RemoteAddr()}}
 	track(l.conns, unique, unique.addr)
 	return unique, nil

@@ -59,6 +59,7 @@ func (c requestCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)
 	}
+
 	defer func() {
 		if p := recover(); p != nil { // a unary request is decoded outside the recovery interceptor
 			f.err = c.recovered(p)
@@ -77,6 +78,7 @@ func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message, reserve fu
 		}
 		return nil
 	}
+
 	// This copies only if the request spans several buffers.
 	buf := data.MaterializeToBuffer(mem.DefaultBufferPool())
 	defer buf.Free()
@@ -85,11 +87,13 @@ func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message, reserve fu
 	if err != nil {
 		return err
 	}
+
 	if s.Items > freeItems && reserve != nil {
 		if err := reserve(s.Items); err != nil {
 			return err
 		}
 	}
+
 	// Unmarshal copies the bytes it keeps, so buf can be freed.
 	if err := proto.Unmarshal(raw, msg); err != nil {
 		return undecodable(raw, msg)
@@ -115,6 +119,7 @@ func wrapHandlers(desc *grpc.ServiceDesc, admit admitFunc, shared *shares) *grpc
 	for i, m := range desc.Methods {
 		out.Methods[i] = grpc.MethodDesc{MethodName: m.MethodName, Handler: decodeUnary(m.MethodName, m.Handler, admit, shared)}
 	}
+
 	out.Streams = make([]grpc.StreamDesc, len(desc.Streams))
 	for i, s := range desc.Streams {
 		out.Streams[i] = s
@@ -134,6 +139,7 @@ func wrapHandlers(desc *grpc.ServiceDesc, admit admitFunc, shared *shares) *grpc
 func decodeUnary(rpc string, next grpc.MethodHandler, admit admitFunc, shared *shares) grpc.MethodHandler {
 	return func(srv any, ctx context.Context, dec func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
 		ctx, admitted := admit(ctx)
+
 		var releaseItems func()
 		f := decodeTarget{reserve: func(items int) (err error) {
 			releaseItems, err = shared.Items.Acquire(ctx, principalOf(ctx), rpc, int64(items))
@@ -144,6 +150,7 @@ func decodeUnary(rpc string, next grpc.MethodHandler, admit admitFunc, shared *s
 				releaseItems()
 			}
 		}()
+
 		limits := connlimit.FromContext(ctx)
 		decode := func(v any) error {
 			f.msg = v.(proto.Message)
@@ -151,19 +158,22 @@ func decodeUnary(rpc string, next grpc.MethodHandler, admit admitFunc, shared *s
 				return nil // the authentication interceptor or the handler below fails the RPC
 			}
 			if !admitted {
-				return nil
+				return nil // the authentication interceptor fails the RPC
 			}
+
 			precheck := func() error { return shared.policy.Precheck(ctx, principalOf(ctx), rpc, budgetOf(rpc)) }
 			if f.err = limits.BeginUnary(ctx, precheck); f.err != nil {
 				return nil // the handler below fails the RPC
 			}
 			defer limits.EndUnary()
+
 			if err := dec(&f); err != nil {
 				return err
 			}
 			limits.Decoded(f.size)
 			return nil
 		}
+
 		resp, err := next(srv, ctx, decode, func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 			if f.err != nil {
 				handler = func(context.Context, any) (any, error) { return nil, f.err }
@@ -209,6 +219,7 @@ func invalidText(data []byte, desc protoreflect.MessageDescriptor) string {
 			return ""
 		}
 		data = data[n:]
+
 		if typ != protowire.BytesType {
 			n = protowire.ConsumeFieldValue(num, typ, data)
 			if n < 0 {
@@ -217,11 +228,13 @@ func invalidText(data []byte, desc protoreflect.MessageDescriptor) string {
 			data = data[n:]
 			continue
 		}
+
 		value, n := protowire.ConsumeBytes(data)
 		if n < 0 {
 			return ""
 		}
 		data = data[n:]
+
 		fd := desc.Fields().ByNumber(num)
 		if fd == nil {
 			continue
@@ -231,6 +244,7 @@ func invalidText(data []byte, desc protoreflect.MessageDescriptor) string {
 			name = fmt.Sprintf("%s[%d]", name, seen[num])
 			seen[num]++
 		}
+
 		switch fd.Kind() { //nolint:exhaustive // other kinds contain no strings
 		case protoreflect.StringKind:
 			if !utf8.Valid(value) {
@@ -276,6 +290,7 @@ func walkUnknown(m protoreflect.Message, path string, found func(path string, nu
 			found(path, num)
 		}
 	}
+
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		fd := fields.Get(i)
@@ -288,6 +303,7 @@ func walkUnknown(m protoreflect.Message, path string, found func(path string, nu
 		if wellKnown(fd.Message()) {
 			continue
 		}
+
 		if fd.IsMap() {
 			m.Get(fd).Map().Range(func(_ protoreflect.MapKey, value protoreflect.Value) bool {
 				walkUnknown(value.Message(), path+string(fd.Name())+".", found)

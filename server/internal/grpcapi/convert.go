@@ -237,11 +237,13 @@ func toClaims(res *broker.ClaimResult) []*queueboxv1.ClaimedMessage {
 	clock := res.LeaseClock()
 	out := make([]*queueboxv1.ClaimedMessage, len(ms))
 	parts := make([]messageParts, len(ms))
+
 	text := make([]byte, 0, len(ms)*(wireid.MessageLen+wireid.TokenLen))
 	for i := range ms {
 		text = wireid.AppendToken(wireid.AppendMessage(text, ms[i].Message.Ref), ms[i].Token)
 	}
 	names := string(text)
+
 	for i := range ms {
 		m := &ms[i].Message
 		p := &parts[i]
@@ -264,6 +266,7 @@ func toMessageIDs(refs []storage.Ref) []string {
 	if len(refs) == 0 {
 		return nil
 	}
+
 	text := make([]byte, 0, len(refs)*wireid.MessageLen)
 	for _, ref := range refs {
 		text = wireid.AppendMessage(text, ref)

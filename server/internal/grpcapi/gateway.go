@@ -50,12 +50,14 @@ func (g *Gateway) register(desc *grpc.ServiceDesc, service any) error {
 	if err != nil {
 		return err
 	}
+
 	methods := d.(protoreflect.ServiceDescriptor).Methods()
 	for i := range methods.Len() {
 		m := &Method{MethodDescriptor: methods.Get(i), gateway: g, service: service}
 		if m.request, err = protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()); err != nil {
 			return err
 		}
+
 		for _, unary := range desc.Methods {
 			if unary.MethodName == string(m.Name()) {
 				m.handler = unary.Handler
@@ -80,10 +82,12 @@ func (g *Gateway) Begin(ctx context.Context, client net.Addr, state *tls.Connect
 	for _, name := range []string{"authorization", "user-agent", "traceparent", "tracestate", requestIDHeader} {
 		md.Set(name, headers(name)...)
 	}
+
 	p := &peer.Peer{Addr: client}
 	if state != nil {
 		p.AuthInfo = clientCertificateInfo{TLSInfo: credentials.TLSInfo{State: *state}}
 	}
+
 	ctx = context.WithValue(peer.NewContext(ctx, p), gatewayKey{}, g)
 	return withRequestID(metadata.NewIncomingContext(ctx, md))
 }
@@ -109,7 +113,7 @@ func gatewayCaller(ctx context.Context) access.Caller {
 	return access.Caller{Principal: principalOf(ctx), FairnessKey: p.Addr.String(), Peer: newPeer(ctx, p.Addr)}
 }
 
-// Report converts err to a gRPC code and a api.Error for the client. For an internal or storage
+// Report converts err to a gRPC code and an api.Error for the client. For an internal or storage
 // error, it logs the underlying cause, which the client must not see. If err is due to the
 // cancellation or timeout of the request, the returned error's Reason is empty.
 func (g *Gateway) Report(ctx context.Context, err error) (codes.Code, *api.Error) {

@@ -30,6 +30,7 @@ func fromExported(w *queueboxv1.Message) admin.ImportItem {
 		ReadyTime:      fromTime(w.GetAvailableTime()),
 		ExpireTime:     fromTime(w.GetExpireTime()),
 	}
+
 	content, mayRun := original.Copy(storage.CopyImported)
 	m := storage.Imported{
 		NewMessage:     content,
@@ -51,12 +52,14 @@ func fromExported(w *queueboxv1.Message) admin.ImportItem {
 	} else {
 		m.MaxAttempts = w.GetMaxAttempts()
 	}
+
 	if w.GetReplacedBy() != "" && (m.State == storage.StateProcessing || m.State == storage.StateDead) {
 		// The copy could otherwise be retried or redriven after the newer version (DB4).
 		m.State = storage.StateCancelled
 		m.DeadReason = storage.DeadReasonNone
 		m.BlocksKey = false
 	}
+
 	return admin.ImportItem{Imported: m, MessageID: w.GetMessageId(), Member: w.GetBatchKey() != "", Callback: !mayRun}
 }
 

@@ -40,11 +40,13 @@ func (s *Server) NewInProcess() *InProcess {
 		}
 		return context.WithValue(ctx, authResultKey{}, principal), nil
 	})
+
 	p := &InProcess{
 		server:   grpc.NewServer(append(slices.Clone(s.common), trust)...),
 		listener: bufconn.Listen(pipeBytes),
 		conns:    &connections{now: s.conns.now},
 	}
+
 	for _, service := range s.newServices(p.conns) {
 		p.server.RegisterService(wrapHandlers(service.desc, s.Gateway.guard.admit, s.Gateway.shares), service.impl)
 	}

@@ -36,9 +36,11 @@ func interceptors(log callLog, metrics *grpcprom.ServerMetrics, m *errorMapper, 
 	recoverWith := recovery.WithRecoveryHandlerContext(func(ctx context.Context, p any) error {
 		return m.status(ctx, recovered(p))
 	})
+
 	// Exclude unknown methods, which gRPC handles as streams, from the metrics. Clients could
 	// otherwise create unlimited metric series.
 	counted := selector.MatchFunc(func(_ context.Context, c grpcmeta.CallMeta) bool { return served(c.Service, c.Method) })
+
 	return []interceptor{
 		{"request id", requestIDUnary, requestIDStream},
 		{"metrics", metrics.UnaryServerInterceptor(), selector.StreamServerInterceptor(metrics.StreamServerInterceptor(), counted)},
@@ -87,6 +89,7 @@ func withRequestID(ctx context.Context) (context.Context, string) {
 	if id != "" { // set by Gateway.Begin
 		return ctx, id
 	}
+
 	if sent := metadata.ValueFromIncomingContext(ctx, requestIDHeader); len(sent) == 1 && safeToLog(sent[0]) {
 		id = sent[0]
 	}

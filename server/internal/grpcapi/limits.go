@@ -33,6 +33,7 @@ func (c requestCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}
+
 	buf := r.stream.Get(proto.Size(r.msg))
 	if _, err := (proto.MarshalOptions{UseCachedSize: true}).MarshalAppend((*buf)[:0], r.msg); err != nil {
 		r.stream.Put(buf)

@@ -53,6 +53,7 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 	if !l.log.Enabled(ctx, level) {
 		return
 	}
+
 	attrs := make([]slog.Attr, 0, 16)
 	add := func(key, value string) { attrs = append(attrs, slog.String(key, value)) }
 	add("request_id", requestID(ctx))
@@ -65,6 +66,7 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 	add("grpc.service", service)
 	add("grpc.method", method)
 	add("grpc.method_type", kind)
+
 	if p, ok := peer.FromContext(ctx); ok {
 		add("peer.address", p.Addr.String())
 	}
@@ -72,6 +74,7 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 	if d, ok := ctx.Deadline(); ok {
 		add("grpc.request.deadline", d.Format(time.RFC3339))
 	}
+
 	if err != nil {
 		attrs = append(attrs, requestAttrs(req)...)
 	}
@@ -80,6 +83,7 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 		add("grpc.error", err.Error())
 		attrs = append(attrs, errorFields(err)...)
 	}
+
 	attrs = append(attrs, slog.Float64("grpc.time_ms", float64(l.now().Sub(began).Microseconds())/1000))
 	l.log.LogAttrs(ctx, level, "finished call", attrs...)
 }
@@ -132,6 +136,7 @@ func requestAttrs(req any) []slog.Attr {
 			f = append(f, slog.String(key, value))
 		}
 	}
+
 	if r, ok := req.(interface{ GetQueue() string }); ok {
 		add("queue", r.GetQueue())
 	}

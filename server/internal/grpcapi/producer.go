@@ -35,6 +35,7 @@ func (s *producerService) BatchEnqueue(ctx context.Context, req *queueboxv1.Batc
 	if err != nil {
 		return nil, err
 	}
+
 	now := toTime(res.Now)
 	out := allocate[queueboxv1.EnqueueResponse](len(res.Items))
 	for i, id := range toMessageIDs(convertAll(res.Items, func(e storage.Enqueued) storage.Ref { return e.Ref })) {
@@ -58,6 +59,7 @@ func (s *producerService) Cancel(ctx context.Context, req *queueboxv1.CancelRequ
 		}
 		return nil, invalidField(field, "must not be empty")
 	}
+
 	res, err := s.broker.Cancel(ctx, s.caller(ctx), fromTarget(req))
 	if err != nil {
 		return nil, err
@@ -94,6 +96,7 @@ func (s *producerService) DeclareQueue(ctx context.Context, req *queueboxv1.Decl
 	if req.GetDeferToWorkers() {
 		declare = s.admin.DeclareQueueDeferring
 	}
+
 	res, err := declare(ctx, s.caller(ctx), req.GetQueue(), fromDeclaration(req))
 	if err != nil {
 		return nil, err

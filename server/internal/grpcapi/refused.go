@@ -15,12 +15,14 @@ func (s *adminService) ListRefusedMessages(ctx context.Context, req *queueboxv1.
 	if err != nil {
 		return nil, err
 	}
+
 	// Applications write these strings to the database, and protobuf cannot encode invalid UTF-8.
 	text := func(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 	resp := &queueboxv1.ListRefusedMessagesResponse{NextPageToken: list.NextToken, AwaitingIngestion: list.AwaitingIngestion, MessageCounts: map[string]int64{}}
 	for queue, n := range list.Counts {
 		resp.MessageCounts[text(queue)] += n
 	}
+
 	resp.Messages = convertAll(list.Messages, func(m storage.Incoming) *queueboxv1.RefusedMessage {
 		return &queueboxv1.RefusedMessage{
 			Queue: text(m.Queue), IdempotencyKey: text(m.IdempotencyKey),

@@ -61,6 +61,7 @@ func (r *Resource) Acquire(ctx context.Context, p *auth.Principal, rpc string, n
 	if err := r.policy.Precheck(ctx, p, rpc, budgetOf(rpc)); err != nil {
 		return nil, err
 	}
+
 	owner := p.Owner()
 	n = r.pool.Cap(owner, n)
 	wait, cancel := context.WithTimeout(ctx, maxResourceWait)
@@ -68,7 +69,9 @@ func (r *Resource) Acquire(ctx context.Context, p *auth.Principal, rpc string, n
 	if r.pool.Acquire(wait, owner, n) == nil {
 		return func() { r.pool.Release(owner, n) }, nil
 	}
-	// A client that gives up first is recorded only if it waited behind its own calls.
+
+	// If the client gave up before the wait timed out, record a refusal only if its principal
+	// already holds part of the resource, and so was waiting behind its own calls.
 	if held, _ := r.pool.Held(owner); ctx.Err() == nil || held > 0 {
 		r.policy.Refused(ctx, p, rpc, r.limit)
 	}
@@ -118,6 +121,7 @@ func (s *shares) WaitToRead(ctx context.Context, p *auth.Principal, rpc string) 
 		return err
 	}
 	context.AfterFunc(ctx, release)
+
 	if connlimit.FromContext(ctx) != nil {
 		s.limiter.WaitForReaders(ctx, p.Owner())
 	}

@@ -41,10 +41,12 @@ func (s *adminService) ExportMessages(ctx context.Context, req *queueboxv1.Expor
 	if err := s.shares.WaitToRead(ctx, principalOf(ctx), "ExportMessages"); err != nil {
 		return nil, err
 	}
+
 	r, err := fromRun(req)
 	if err != nil {
 		return nil, err
 	}
+
 	res, err := s.admin.Export(ctx, s.caller(ctx), r)
 	if err != nil {
 		return nil, err
@@ -137,7 +139,8 @@ func (s *adminService) ReplayRejectedEvents(ctx context.Context, req *queueboxv1
 	return &queueboxv1.ReplayRejectedEventsResponse{MessageCount: res.Count, More: res.More, ResumeToken: res.ResumeToken, Outcomes: res.Outcomes}, nil
 }
 
-// runRequest is a call of any run, and changeRequest a call of a run that changes messages.
+// runRequest has the fields common to the requests of all bulk operations (runs). changeRequest
+// adds those of the operations that change messages.
 type (
 	runRequest interface {
 		GetQueue() string
@@ -176,6 +179,7 @@ func fromFilter(f *queueboxv1.MessageFilter) (api.Filter, error) {
 			return api.Filter{}, invalidField("filter."+string(field.Name()), "is empty; give it a value or omit it")
 		}
 	}
+
 	return api.Filter{
 		States:          convertAll(f.GetStates(), fromState),
 		Statuses:        convertAll(f.GetStatuses(), fromEnum[storage.Status]),

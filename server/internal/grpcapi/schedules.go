@@ -55,6 +55,7 @@ func (s *adminService) GetSchedule(ctx context.Context, req *queueboxv1.GetSched
 			return nil, err
 		}
 	}
+
 	out, err := s.scheduler.GetSchedule(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), req.GetIncludePayload())
 	if err != nil {
 		return nil, err

@@ -84,6 +84,7 @@ func New(r *replica.Replica, cfg Config) (*Server, error) {
 	if err := cfg.Registry.Register(calls); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
+
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
 	mapper := &errorMapper{log: cfg.Logger, newID: randomID}
 	params := keepalive.ServerParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}
@@ -95,6 +96,7 @@ func New(r *replica.Replica, cfg Config) (*Server, error) {
 		params.MaxConnectionAge = age * 8 / 10
 		params.MaxConnectionAgeGrace = age*2/10 + cfg.MaxWait + 5*time.Second
 	}
+
 	codec := newRequestCodec(r.Metrics.Recovered)
 	chain := interceptors(callLog{cfg.Logger, now}, calls, mapper, r.Metrics.Recovered)
 	common := []grpc.ServerOption{
@@ -112,9 +114,11 @@ func New(r *replica.Replica, cfg Config) (*Server, error) {
 	for _, i := range chain {
 		common = append(common, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
 	}
+
 	guard := authenticator{Authenticator: cfg.Authenticator, access: r.Access, metrics: r.Metrics}
 	common = append(common, guard.interceptors()...)
 	network := append(cfg.Limiter.ServerOptions(guard.credentials()), grpc.NumStreamWorkers(streamWorkers), grpc.KeepaliveParams(params))
+
 	shared := newShares(r.Access, cfg.Limiter, cfg.MaxPayloadBytes)
 	s := &Server{
 		Server:         grpc.NewServer(slices.Concat(common, network, cfg.ServerOptions)...),
@@ -125,15 +129,18 @@ func New(r *replica.Replica, cfg Config) (*Server, error) {
 		replayRejected: cfg.ReplayRejected,
 		common:         common,
 	}
+
 	for _, service := range s.newServices(s.conns) {
 		s.RegisterService(wrapHandlers(service.desc, guard.admit, shared), service.impl)
 		if err := s.Gateway.register(service.desc, service.impl); err != nil {
 			return nil, fmt.Errorf("register %s: %w", service.desc.ServiceName, err)
 		}
 	}
+
 	healthpb.RegisterHealthServer(limitedRegistrar{s.Server, shared}, s.health)
 	calls.InitializeMetrics(withoutAdmin{s.Server})
 	reflection.Register(reauthenticatingRegistrar{limitedRegistrar{s.Server, shared}, guard})
+
 	s.SetHealth("starting")
 	return s, nil
 }
@@ -192,6 +199,7 @@ func (s *Server) SetHealth(cause string) {
 	if cause == "" {
 		state = healthpb.HealthCheckResponse_SERVING
 	}
+
 	s.health.SetServingStatus("", state)
 	for _, service := range services() {
 		s.health.SetServingStatus(string(service.FullName()), state)

@@ -21,6 +21,7 @@ func fromQueue(q *queueboxv1.Queue) api.QueueSpec {
 	if q == nil {
 		return api.QueueSpec{}
 	}
+
 	s := api.Settings{
 		DefaultLease:               fromOptionalMillis(q.DefaultLeaseMs),
 		MinLease:                   fromOptionalMillis(q.MinLeaseMs),
@@ -44,6 +45,7 @@ func fromQueue(q *queueboxv1.Queue) api.QueueSpec {
 	if q.OrderingMode != queueboxv1.OrderingMode_ORDERING_MODE_UNSPECIFIED {
 		s.Ordering = new(fromEnum[storage.OrderingMode](q.OrderingMode))
 	}
+
 	owners := make(map[string]api.Owner, len(q.Owners))
 	for name, owner := range q.Owners {
 		owners[name] = fromEnum[api.Owner](owner)
@@ -51,6 +53,7 @@ func fromQueue(q *queueboxv1.Queue) api.QueueSpec {
 	if _, named := owners[api.SettingGroupOverrides]; named || len(q.GroupOverrides) > 0 {
 		s.GroupOverrides = new(fromOverrides(q.GroupOverrides))
 	}
+
 	return api.QueueSpec{Name: q.Queue, Settings: s, Owners: owners, Paused: q.Paused, ETag: q.Etag}
 }
 
@@ -67,6 +70,7 @@ func fromDeclaration(req *queueboxv1.DeclareQueueRequest) api.Settings {
 		MaxInFlightPerGroup:        req.MaxInFlightPerGroup,
 		MaxClaimsPerSecondPerGroup: req.MaxClaimsPerSecondPerGroup,
 	}
+
 	if req.GetBlockOnDead() {
 		s.Ordering = new(storage.OrderingBlockOnDead)
 	} else if req.BlockOnDead != nil {
@@ -80,6 +84,7 @@ func toQueue(q storage.Queue) *queueboxv1.Queue {
 	for name, owner := range api.OwnersOf(&q.QueueSettings) {
 		owners[name] = queueboxv1.SettingOwner(owner)
 	}
+
 	return &queueboxv1.Queue{
 		Queue:          q.Name,
 		Paused:         q.Paused,

@@ -60,7 +60,7 @@ type errorMapper struct {
 	newID func() string
 }
 
-// report converts err to a api.Error for the client. For an internal or storage error, it logs
+// report converts err to an api.Error for the client. For an internal or storage error, it logs
 // the underlying cause, which the client must not see. An internal error also gets an id that links
 // the response to the log entry.
 func (m *errorMapper) report(ctx context.Context, err error) *api.Error {
@@ -71,12 +71,14 @@ func (m *errorMapper) report(ctx context.Context, err error) *api.Error {
 	if e.Reason != api.ReasonInternal {
 		return e
 	}
+
 	id := m.newID()
 	attrs := []any{"error_id", id, "request_id", requestID(ctx), "cause", e.Unwrap()}
 	if p, ok := errors.AsType[*api.PanicError](err); ok {
 		attrs = append(attrs, "stack", string(p.Stack))
 	}
 	m.log.ErrorContext(ctx, "internal error", attrs...)
+
 	return &api.Error{
 		Reason: e.Reason, Message: "internal error; report error_id " + id + " to the server's operator",
 		Metadata: map[string]string{"error_id": id},
@@ -89,6 +91,7 @@ func (m *errorMapper) status(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
+
 	err = m.convert(ctx, err)
 	for _, detail := range status.Convert(err).Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetDomain() == errorDomain {
@@ -141,6 +144,7 @@ func toStatus(e *api.Error) error {
 			}),
 		})
 	}
+
 	st := status.New(codeOf(e.Reason), e.Message)
 	if detailed, err := st.WithDetails(details...); err == nil {
 		st = detailed

@@ -17,6 +17,7 @@ func withTrace(ctx context.Context) context.Context {
 	if len(parent) != 1 || trace.SpanContextFromContext(ctx).IsValid() {
 		return ctx
 	}
+
 	headers := propagation.MapCarrier{"traceparent": parent[0]}
 	// The tracestate header is copied to every message of a batch, so drop it if it is longer than
 	// 512 bytes. That is the size that the W3C specification asks systems to propagate.

@@ -54,8 +54,10 @@ func NewPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullNam
 	if p := plans[desc.FullName()]; p != nil {
 		return p // already planned, or recursive
 	}
+
 	p := &Plan{}
 	plans[desc.FullName()] = p
+
 	fields := desc.Fields()
 	for i := range fields.Len() {
 		fd := fields.Get(i)
@@ -65,6 +67,7 @@ func NewPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullNam
 		for len(p.fields) <= int(fd.Number()) {
 			p.fields = append(p.fields, planField{})
 		}
+
 		f := planField{known: true, typ: wireType(fd.Kind()), name: fd.Name()}
 		if fd.Cardinality() == protoreflect.Repeated {
 			p.lists++
@@ -75,6 +78,7 @@ func NewPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullNam
 			}
 			f.packed = f.typ == protowire.VarintType || f.typ == protowire.Fixed32Type || f.typ == protowire.Fixed64Type
 		}
+
 		if fd.Kind() == protoreflect.MessageKind && !IsStringMap(fd) {
 			f.inner = NewPlan(fd.Message(), plans)
 		}
@@ -140,6 +144,7 @@ func (s *Result) message(data []byte, p *Plan) bool {
 	if p.lists > stackLists {
 		seen = make([]int, p.lists+1)
 	}
+
 	for len(data) > 0 {
 		num, typ, n := protowire.ConsumeTag(data)
 		if n < 0 {
@@ -154,6 +159,7 @@ func (s *Result) message(data []byte, p *Plan) bool {
 		}
 		value := data[:n]
 		data = data[n:]
+
 		if int(num) >= len(p.fields) || !p.fields[num].known {
 			s.Suspect = true
 			continue
@@ -163,6 +169,7 @@ func (s *Result) message(data []byte, p *Plan) bool {
 		if typ != f.typ && !packed {
 			s.Suspect = true // protobuf treats a wrong wire type as an unknown field
 		}
+
 		if f.list > 0 {
 			more := f.entries(typ, value)
 			seen[f.list] += more
@@ -176,6 +183,7 @@ func (s *Result) message(data []byte, p *Plan) bool {
 				return false
 			}
 		}
+
 		if f.inner == nil || typ != protowire.BytesType {
 			continue
 		}
@@ -212,6 +220,7 @@ func (f *planField) entries(typ protowire.Type, value []byte) int {
 	if n < 0 {
 		return 1
 	}
+
 	count := 0
 	for _, b := range packed {
 		if b < 0x80 {
