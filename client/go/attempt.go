@@ -168,7 +168,9 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 	}
 	// The settlement was rejected. Settle differently, so that the message need not wait for its
 	// lease to expire. If a follow-up can never be stored, a retry would only repeat side effects.
-	if _, followUps := h.output(); d.Action == decision.Complete && len(followUps) > 0 && unstorable(err) {
+	_, followUps := h.output()
+	carriedFollowUps := d.Action == decision.Complete && len(followUps) > 0
+	if carriedFollowUps && unstorable(err) {
 		_, err = h.deadLetter(ctx, ReasonCodeInvalidFollowUp, err.Error())
 	} else {
 		_, err = h.retry(ctx, "", err.Error(), 0)
@@ -209,7 +211,8 @@ func (r *run) completeWhenRoom(ctx context.Context, h *Handle) (Settled, error) 
 	for retries := 0; ; retries++ {
 		settled, err := h.Complete(ctx)
 		var e *Error
-		if !errors.As(err, &e) || !e.noRoom() || retries == roomRetries || h.done() {
+		noRoom := errors.As(err, &e) && e.noRoom()
+		if !noRoom || retries == roomRetries || h.done() {
 			return settled, err
 		}
 		if retries == 0 {

@@ -95,7 +95,8 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 		wait := poll.remaining(begin)
 		sent := now()
 		resp, asked, err := c.claimOnce(ctx, req, poll, begin, worker)
-		if err != nil && ctx.Err() != nil && worker != nil {
+		interrupted := err != nil && ctx.Err() != nil
+		if interrupted && worker != nil {
 			asked = now()
 			resp, err = worker.recoverClaim(ctx, req)
 		}
@@ -108,8 +109,11 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 			if worker == nil { // a worker confirms each claim just before its handler starts
 				handles = confirmed(ctx, handles)
 			}
-			if err != nil || len(handles) > 0 {
+			if err != nil {
 				return handles, err
+			}
+			if len(handles) > 0 {
+				return handles, nil
 			}
 			if err := c.checkActive(ctx); err != nil {
 				return nil, err

@@ -138,11 +138,13 @@ func (h *Handle) confirm(ctx context.Context) bool {
 		left := h.deadline.Sub(now())
 		// No renewal can extend a capped lease, so any remainder has to do.
 		enough := left >= h.lease/5 || (h.capped && left > 0)
-		if ok := h.state == held; !ok || (enough && !h.mustRenew) {
+		ready := enough && !h.mustRenew
+		isHeld := h.state == held
+		if !isHeld || ready {
 			h.confirmBy = time.Time{}
 			h.renewed = nil
 			h.renewer.mu.Unlock()
-			return ok
+			return isHeld
 		}
 		renewed := make(chan struct{}, 1)
 		h.renewed = renewed

@@ -89,7 +89,8 @@ func (r *run) room() (count int, prefetching bool) {
 
 	// While every handler is busy, wait for half of the allowance, so that claims are large.
 	idle := r.config.Concurrency - held
-	if free <= 0 || (idle <= 0 && 2*free < allowance) {
+	tooFew := idle <= 0 && 2*free < allowance
+	if free <= 0 || tooFew {
 		return 0, false
 	}
 	count = min(free, maxClaim)

@@ -171,11 +171,13 @@ func (r *renewer) step(at time.Time) []*Handle {
 			r.lose(h, h.deadlineError("renew"))
 			continue
 		}
-		anyDue = anyDue || (!h.renewalInFlight && !h.renewAt.After(at))
+		dueNow := !h.renewalInFlight && !h.renewAt.After(at)
+		anyDue = anyDue || dueNow
 	}
 	var due []*Handle
 	for h := range r.handles {
-		if anyDue && !h.renewalInFlight && !h.renewAt.After(at.Add(h.lease/6)) {
+		dueSoon := !h.renewalInFlight && !h.renewAt.After(at.Add(h.lease/6))
+		if anyDue && dueSoon {
 			h.renewalInFlight = true
 			due = append(due, h)
 		}

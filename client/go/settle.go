@@ -160,8 +160,13 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		client.injectTrace(ctx, item.GetComplete().GetFollowUps())
 	}
 	st := &settlement{
-		op: op, item: item, queue: h.message.Queue, token: *h.token, bytes: proto.Size(item),
-		followUps: len(item.GetComplete().GetFollowUps()), deadline: deadline,
+		op:        op,
+		item:      item,
+		queue:     h.message.Queue,
+		token:     *h.token,
+		bytes:     proto.Size(item),
+		followUps: len(item.GetComplete().GetFollowUps()),
+		deadline:  deadline,
 	}
 	pause := leaseBackoff(lease)
 	maybeWritten := false
@@ -187,11 +192,12 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 			//     Unimplemented.
 			temporary := e.busy() || (e.Code() == codes.Unauthenticated && rejected.retry()) ||
 				(e.Code() == codes.Unimplemented && e.Reason == "")
+			refusedOutright := e.rejected() && !temporary && !maybeWritten
 			switch {
 			case e.endsClaim():
 				h.finish(e)
 				return Settled{}, e
-			case e.rejected() && !temporary && !maybeWritten, e.rejectedContent():
+			case refusedOutright, e.rejectedContent():
 				h.resume()
 				return Settled{}, e
 			}

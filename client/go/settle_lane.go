@@ -216,7 +216,8 @@ func (l *settleLane) dequeue() []*settlement {
 	for _, st := range l.waiting {
 		bytes += st.bytes
 		followUps += st.followUps
-		if n > 0 && (n == maxSettlements || bytes > maxSettleBytes || followUps > maxSettlements) {
+		overLimit := n == maxSettlements || bytes > maxSettleBytes || followUps > maxSettlements
+		if n > 0 && overLimit {
 			break
 		}
 		st.sent = true
@@ -263,7 +264,8 @@ func (l *settleLane) checkStall() {
 	begin := false
 	if waited := at.Sub(l.waitingSince); waited < settleStall {
 		pause -= waited
-	} else if begin = l.extraInFlight < maxExtraCalls; begin {
+	} else if l.extraInFlight < maxExtraCalls {
+		begin = true
 		l.extraInFlight++
 	}
 	l.stallTimer.Reset(pause)

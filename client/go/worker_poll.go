@@ -109,7 +109,8 @@ func (r *run) awaitRoom(ctx context.Context, expected int, gather time.Duration)
 	var gathered <-chan time.Time
 	for {
 		count, prefetching = r.room()
-		if count > 0 && (prefetching || count >= expected || gather == 0) {
+		doneGathering := prefetching || count >= expected || gather == 0
+		if count > 0 && doneGathering {
 			return count, prefetching
 		}
 		if count > 0 && gathered == nil {

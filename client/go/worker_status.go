@@ -44,7 +44,8 @@ func (w *Worker) Status() WorkerStatus {
 	for _, r := range w.runs {
 		r.mu.Lock()
 		s.Running += r.slots.busy
-		answered, err := r.answered, r.connectionErr
+		answered := r.answered
+		err := r.connectionErr
 		r.mu.Unlock()
 		// Calls wait for a connection instead of failing, so ask the connection too.
 		if err == nil && w.client.conn.GetState() == connectivity.TransientFailure {
@@ -71,7 +72,8 @@ func (w *Worker) Status() WorkerStatus {
 func (w *Worker) setState(state WorkerState) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.failure == nil && (state != WorkerStopping || w.state == WorkerRunning) {
+	validTransition := state != WorkerStopping || w.state == WorkerRunning
+	if w.failure == nil && validTransition {
 		w.state = state
 	}
 }

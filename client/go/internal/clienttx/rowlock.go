@@ -132,9 +132,11 @@ func (w *Worker) check(statement string) error {
 // checkTimeouts returns an error if one of the named settings lets the database close a session
 // within the time that is needed (CF7). It ignores settings that the database does not have.
 func (w *Worker) checkTimeouts(ctx context.Context, db DB, names string, needed time.Duration, what string) error {
-	query, unit := "SHOW VARIABLES WHERE Variable_name IN (%s) AND Value BETWEEN 1 AND %d", time.Second
+	query := "SHOW VARIABLES WHERE Variable_name IN (%s) AND Value BETWEEN 1 AND %d"
+	unit := time.Second
 	if w.schema.Dialect == Postgres {
-		query, unit = "SELECT name, setting::bigint FROM pg_settings WHERE CASE WHEN name IN (%s) THEN setting::bigint BETWEEN 1 AND %d END", time.Millisecond
+		query = "SELECT name, setting::bigint FROM pg_settings WHERE CASE WHEN name IN (%s) THEN setting::bigint BETWEEN 1 AND %d END"
+		unit = time.Millisecond
 	}
 	query = fmt.Sprintf(query, names, int64(needed/unit))
 	name := ""
@@ -156,9 +158,11 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 		err = w.check(w.sql.Take)
 	}
 	if err == nil {
-		needed, what := w.Config.HandlerTimeout, "WorkerConfig.HandlerTimeout"
+		needed := w.Config.HandlerTimeout
+		what := "WorkerConfig.HandlerTimeout"
 		if needed >= maxLease { // MySQL's wait_timeout can neither be off nor exceed this
-			needed, what = time.Hour, "the minimum for a handler without a timeout"
+			needed = time.Hour
+			what = "the minimum for a handler without a timeout"
 		}
 		err = w.checkTimeouts(ctx, database(nil), "'idle_in_transaction_session_timeout', 'transaction_timeout', 'wait_timeout', "+
 			"'idle_transaction_timeout', 'idle_write_transaction_timeout'", needed, what)
@@ -199,7 +203,8 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 		})
 	}
 	<-ctx.Done()
-	defer time.AfterFunc(w.Config.StopTimeout/10*8, func() { interrupt(queuebox.ErrStopped) }).Stop()
+	grace := time.AfterFunc(w.Config.StopTimeout/10*8, func() { interrupt(queuebox.ErrStopped) })
+	defer grace.Stop()
 	stopped := make(chan struct{})
 	go func() {
 		handlers.Wait()
@@ -224,8 +229,11 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	}
 	defer rollback(ctx, tx) // does nothing after a commit
 	token, lease, err := w.take(ctx, tx, m, lease)
-	if token == "" {
+	if err != nil {
 		return false, err
+	}
+	if token == "" {
+		return false, nil
 	}
 	key := attemptKey{m.ID, m.Task(), m.Attempt, m.AvailableTime.UnixMilli()} // the handler may modify m
 	ping, err := w.pingFor(ctx, database(m), tx)
@@ -275,9 +283,11 @@ func (w *Worker) checkTask(task string) error {
 // connection, because the handler may be using that of tx. If it gets no answer, it succeeds, so
 // that a busy pool does not cancel handlers.
 func (w *Worker) pingFor(ctx context.Context, db DB, tx Tx) (func(context.Context) error, error) {
-	identify, find := "SELECT CAST(CONNECTION_ID() AS CHAR)", "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = ?"
+	identify := "SELECT CAST(CONNECTION_ID() AS CHAR)"
+	find := "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = ?"
 	if w.schema.Dialect == Postgres {
-		identify, find = "SELECT pg_current_xact_id()::text", "SELECT 1 WHERE pg_xact_status($1::text::xid8) = 'in progress'"
+		identify = "SELECT pg_current_xact_id()::text"
+		find = "SELECT 1 WHERE pg_xact_status($1::text::xid8) = 'in progress'"
 	}
 	var id string
 	_, err := tx.Scan(ctx, identify, nil, &id)
