@@ -68,6 +68,7 @@ func answerNotReady(listeners listenerTLS, cause *atomic.Value, logger *slog.Log
 	web.Protocols.SetHTTP2(true)
 	web.Protocols.SetUnencryptedHTTP2(true)
 	web.ErrorLog = slog.NewLogLogger(logger.Handler(), slog.LevelDebug) // any client can fail a TLS handshake
+
 	var wg sync.WaitGroup
 	for lis, config := range listeners {
 		if tcp, ok := lis.(*net.TCPListener); ok {
@@ -81,6 +82,7 @@ func answerNotReady(listeners listenerTLS, cause *atomic.Value, logger *slog.Log
 			})
 		}
 	}
+
 	return func() {
 		_ = web.Close()
 		wg.Wait()

@@ -37,6 +37,7 @@ func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 			slog.String("metrics", b.metrics), slog.String("settings", b.settingsText()))
 		return nil
 	}
+
 	metrics := "off"
 	if b.metrics != "" {
 		metrics = fmt.Sprintf("http://%s/metrics, /livez, /readyz", reachable(b.metrics))
@@ -44,6 +45,7 @@ func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 			metrics += "  (listening on " + b.metrics + ")"
 		}
 	}
+
 	lines := [][2]string{
 		{"storage", b.storage},
 		{"database", b.database()},

@@ -36,6 +36,7 @@ func (c *doctorCmd) Run(a *app) error {
 	if err := checkStorage(c.Storage, c.ListenURL); err != nil {
 		return usageError{err}
 	}
+
 	findings, err := backends.Diagnose(context.Background(), storage.Config{
 		URL:                   c.Storage,
 		AllowUnsafeDurability: c.AllowUnsafeDurability,
@@ -47,6 +48,7 @@ func (c *doctorCmd) Run(a *app) error {
 	}
 	findings = append(findings, c.checkFiles(a)...)
 	findings = append(findings, c.checkSecurity()...)
+
 	faults := 0
 	for i, f := range findings {
 		if f.Severity == storage.SeverityFault {
@@ -64,6 +66,7 @@ func (c *doctorCmd) Run(a *app) error {
 			return fmt.Errorf("standard output: %w", err)
 		}
 	}
+
 	if faults > 0 {
 		return fmt.Errorf("doctor found %s in %s", english.Plural(faults, "fault", ""), c.Storage)
 	}

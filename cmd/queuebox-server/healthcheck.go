@@ -32,6 +32,7 @@ func (c *healthcheckCmd) Run(a *app) error {
 	if err != nil {
 		return usageError{fmt.Errorf("listen: %w", err)}
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout)
 	defer cancel()
 	var trailer metadata.MD
@@ -43,6 +44,7 @@ func (c *healthcheckCmd) Run(a *app) error {
 		defer func() { _ = conn.Close() }()
 		return healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{}, grpc.Trailer(&trailer))
 	}
+
 	response, err := check(insecure.NewCredentials())
 	if status.Code(err) == codes.Unavailable && trailer.Get(server.HealthCauseTrailer) == nil {
 		// Retry with TLS in case the server requires it. Skip certificate verification, because the
@@ -52,6 +54,7 @@ func (c *healthcheckCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("healthcheck %s: %s", address, status.Convert(err).Message())
 	}
+
 	if response.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 		text := append([]string{response.GetStatus().String()}, trailer.Get(server.HealthCauseTrailer)...)
 		return fmt.Errorf("healthcheck %s: %s", address, strings.Join(text, ": "))

@@ -69,6 +69,7 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 	stderr = loader.Secrets.Writer(stderr)
 	env.Stderr = stderr
 	a := &app{loader: loader, stdout: loader.Secrets.Writer(stdout), stderr: stderr, data: stdout}
+
 	parser, err := kong.New(&c,
 		kong.Name("queuebox-server"),
 		kong.Description("A message queue with fenced claims, backed by your database.\n\n"+
@@ -87,12 +88,14 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 	if err != nil {
 		return printError(stderr, fmt.Errorf("command line: %w", err), exitFailure)
 	}
+
 	if len(args) > 0 && args[0] == ops.CompleteCommand {
 		if err := ops.Complete(parser, a.loader, env); err != nil {
 			return printError(stderr, err, exitFailure)
 		}
 		return 0
 	}
+
 	if len(args) > 0 && args[0] == "help" {
 		args = append(slices.Clone(args[1:]), "--help")
 	}
@@ -106,6 +109,7 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 	if err := checkCommand(parser.Model.Node, args); err != nil {
 		return printError(stderr, err, exitUsage)
 	}
+
 	ctx, err := parser.Parse(args)
 	if helped {
 		return helpCode
@@ -113,6 +117,7 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 	if err != nil {
 		return printError(stderr, fmt.Errorf("%s (see queuebox-server %s)", parseErrorText(err), helpFor(parser.Model.Node, args)), exitUsage)
 	}
+
 	if err := ctx.Run(); err != nil {
 		code := exitFailure
 		_, serverUsage := errors.AsType[usageError](err)

@@ -29,12 +29,14 @@ func (c *migrateCmd) Run(a *app) error {
 	if err := checkStorage(c.Storage, ""); err != nil {
 		return usageError{err}
 	}
+
 	logger := newLogger(a.stderr, c.LogOptions)
 	ctx, stop := untilSignal(logger)
 	defer stop()
 	if c.DryRun {
 		return c.printSQL(ctx, a)
 	}
+
 	var restored []string
 	result, err := backends.Migrate(ctx, storage.Config{
 		URL:                   c.Storage,
@@ -50,6 +52,7 @@ func (c *migrateCmd) Run(a *app) error {
 	if err != nil {
 		return explainStorage(c.Storage, migrateSchemaHint, err)
 	}
+
 	change := ", nothing to do"
 	if result.From != result.To {
 		change = fmt.Sprintf(" -> %d", result.To)

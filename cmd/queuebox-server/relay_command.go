@@ -53,6 +53,7 @@ func (c *relayTestCmd) Run(e *ops.Env) error {
 	case len(c.Attribute) > 0 && c.Queue == "":
 		return usageError{errors.New("--attribute needs --queue")}
 	}
+
 	stages, err := loadRelay(c.Config)
 	if err != nil {
 		return usageError{err}
@@ -61,6 +62,7 @@ func (c *relayTestCmd) Run(e *ops.Env) error {
 		_, err := fmt.Fprintln(e.Stdout, "the relay configuration is valid")
 		return err
 	}
+
 	payload, err := c.Read(e)
 	if err != nil {
 		return err

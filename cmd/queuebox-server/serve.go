@@ -37,6 +37,7 @@ func (c *serveCmd) Run(a *app) error {
 	if err := checkStorage(c.Storage, c.ListenURL); err != nil {
 		return usageError{err}
 	}
+
 	logger := newLogger(a.stderr, c.LogOptions)
 	// Report an unusable certificate or auth file before the database is modified.
 	security, err := authn.New(c.security(), logger, prometheus.NewRegistry())
@@ -47,6 +48,7 @@ func (c *serveCmd) Run(a *app) error {
 	if err != nil {
 		return usageError{err}
 	}
+
 	ctx, stop := untilSignal(logger)
 	defer stop()
 	tracing, stopTracing, err := startTracing(ctx, logger)
@@ -54,6 +56,7 @@ func (c *serveCmd) Run(a *app) error {
 		return usageError{err}
 	}
 	defer stopTracing()
+
 	gctune.Tune(gctune.Headroom)
 	if c.DebugListen == "" {
 		// Disable allocation sampling, which costs about 3% of CPU time with large batches. Without
@@ -67,6 +70,7 @@ func (c *serveCmd) Run(a *app) error {
 		return err
 	}
 	defer func() { _ = lis.Close() }()
+
 	var metrics, profiles net.Listener
 	if !c.MetricsOff() {
 		if metrics, err = listen(ctx, "metrics-listen", c.MetricsListen); err != nil {
@@ -80,6 +84,7 @@ func (c *serveCmd) Run(a *app) error {
 		}
 		defer func() { _ = profiles.Close() }()
 	}
+
 	var inbox net.Listener
 	if stages != nil && stages.HasWebhooks() {
 		if inbox, err = listen(ctx, "inbox-listen", c.InboxListen); err != nil {
@@ -87,6 +92,7 @@ func (c *serveCmd) Run(a *app) error {
 		}
 		defer func() { _ = inbox.Close() }()
 	}
+
 	// Bind the HTTP API listener last. Its default address could otherwise occupy a port that the
 	// user chose for another listener.
 	api, err := c.listenHTTP(ctx, a, logger)
@@ -129,6 +135,7 @@ func (c *serveCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("server: %w", err)
 	}
+
 	go storageFile.watch(ctx, srv.ReportReload)
 	go listenFile.watch(ctx, srv.ReportReload)
 	go reloadOnHangup(ctx, hangups, srv.Relay(), c.Config, inbox != nil, logger)
@@ -136,6 +143,7 @@ func (c *serveCmd) Run(a *app) error {
 		return fmt.Errorf("standard output: %w", err)
 	}
 	c.warn(logger)
+
 	var web []webPort
 	if metrics != nil {
 		web = append(web, webPort{"metrics", metrics, srv.HTTP()})
@@ -239,6 +247,7 @@ func serve(ctx context.Context, srv *server.Server, lis server.Listeners, ports 
 func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server.Config {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+
 	cfg := server.DefaultConfig()
 	cfg.Store = store
 	cfg.Security = c.security()
@@ -254,6 +263,7 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	cfg.MaxBufferBytes = int64(c.MaxBufferBytes)
 	cfg.MaxClientConnections = c.MaxClientConnections
 	cfg.HTTPHosts = c.HTTPHostNames()
+
 	switch c.Console {
 	case "read-only":
 		cfg.Console = server.ConsoleReadOnly
@@ -262,6 +272,7 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	default:
 		cfg.Console = server.ConsoleOn
 	}
+
 	cfg.MaxWait = c.MaxWait
 	cfg.DrainTimeout = c.DrainTimeout
 	cfg.PollInterval = c.PollInterval

@@ -30,6 +30,7 @@ func startTracing(ctx context.Context, logger *slog.Logger) (_ trace.TracerProvi
 	if protocol == "" {
 		return nil, func() {}, err
 	}
+
 	otel.SetLogger(logr.FromSlogHandler(otelLogHandler{logger.Handler()}))
 	logLimit := rate.NewLimiter(rate.Every(time.Minute), 1)
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) {
@@ -44,6 +45,7 @@ func startTracing(ctx context.Context, logger *slog.Logger) (_ trace.TracerProvi
 	if err != nil {
 		return nil, nil, fmt.Errorf("OTEL_RESOURCE_ATTRIBUTES: %w", err)
 	}
+
 	var exporter sdktrace.SpanExporter
 	if protocol == "grpc" {
 		exporter, err = otlptracegrpc.New(ctx, otlptracegrpc.WithDialOption(grpc.WithDisableServiceConfig()))
@@ -53,6 +55,7 @@ func startTracing(ctx context.Context, logger *slog.Logger) (_ trace.TracerProvi
 	if err != nil {
 		return nil, nil, fmt.Errorf("create the OTLP exporter: %w", err)
 	}
+
 	// The batcher drops spans when its buffer is full, so a slow collector never delays a request.
 	provider := sdktrace.NewTracerProvider(sdktrace.WithBatcher(exporter), sdktrace.WithResource(service))
 	logger.Info("exporting traces", slog.String("protocol", protocol))

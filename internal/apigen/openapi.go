@@ -23,6 +23,7 @@ func (a *api) openAPI() ([]byte, error) {
 	if err := yaml.Unmarshal(base, &doc); err != nil {
 		return nil, fmt.Errorf("base.yaml: %w", err)
 	}
+
 	paths, schemas := doc["paths"].(object), doc["components"].(object)["schemas"].(object)
 	// The generator adds a type's schema on first use, so the description contains only the types
 	// that the unary RPCs use.
@@ -30,6 +31,7 @@ func (a *api) openAPI() ([]byte, error) {
 	content := func(m protoreflect.MessageDescriptor) object {
 		return object{"application/json": object{"schema": g.message(m)}}
 	}
+
 	for _, s := range a.services {
 		for _, m := range slices.DeleteFunc(all(s.Methods()), streaming) {
 			paths[fmt.Sprintf("/%s/%s", s.FullName(), m.Name())] = object{"post": object{
@@ -48,6 +50,7 @@ func (a *api) openAPI() ([]byte, error) {
 	if g.err != nil {
 		return nil, g.err
 	}
+
 	data, err := json.MarshalIndent(doc, "", " ")
 	return append(data, '\n'), err
 }

@@ -42,6 +42,7 @@ func (a *api) reference() []byte {
 			fmt.Fprintf(page, "\n| %s | Description |\n|%s\n", strings.Join(columns, " | "), strings.Repeat("---|", len(columns)+1))
 		}
 	}
+
 	for _, s := range a.services {
 		section("##", s, "RPC", "Request and response")
 		for _, m := range all(s.Methods()) {
@@ -52,6 +53,7 @@ func (a *api) reference() []byte {
 			fmt.Fprintf(page, "| `%s`%s | %s, %s | %s |\n", m.Name(), note, link(m.Input()), link(m.Output()), escape(describe(m)))
 		}
 	}
+
 	page.WriteString("\n## Messages\n")
 	for _, m := range a.messages {
 		if m.Fields().Len() == 0 {
@@ -63,6 +65,7 @@ func (a *api) reference() []byte {
 			fmt.Fprintf(page, "| `%s` | %s | %s |\n", f.Name(), fieldType(f), escape(describe(f)))
 		}
 	}
+
 	page.WriteString("\n## Enums\n")
 	for _, e := range a.enums {
 		if e.Name() == "ErrorReason" {

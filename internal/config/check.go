@@ -70,6 +70,7 @@ func (o *Options) Check() error {
 	if o.Storage == "" {
 		return errors.New("storage: value is empty; use a URL such as sqlite://queuebox.db")
 	}
+
 	for _, c := range []struct {
 		name string
 		ok   bool

@@ -148,14 +148,17 @@ func (l *Loader) load(ctx *kong.Context) {
 		return
 	}
 	l.loaded = true
+
 	for _, path := range ctx.Path {
 		if path.Flag != nil {
 			l.origin[path.Flag.Name] = FromFlag
 		}
 	}
+
 	if l.env, l.err = l.readEnv(); l.err != nil {
 		return
 	}
+
 	path := ""
 	for _, flag := range ctx.Flags() {
 		if flag.Name != "config" {
@@ -170,6 +173,7 @@ func (l *Loader) load(ctx *kong.Context) {
 	if path != "" {
 		l.err = l.file.read(path)
 	}
+
 	for key := range l.file.Options {
 		l.Secrets.Learn(l.file.Options[key].Value)
 	}

@@ -42,6 +42,7 @@ func New(store storage.Store, reg prometheus.Registerer) (intercept.Hook, error)
 	if err := errors.Join(reg.Register(seconds), reg.Register(failures), reg.Register(newVacuum(store))); err != nil {
 		return nil, err
 	}
+
 	// Look up each method's histogram once. Looking it up by label on every call would cost more
 	// than recording the duration.
 	series := map[storeop.Op]prometheus.Observer{}
@@ -54,6 +55,7 @@ func New(store storage.Store, reg prometheus.Registerer) (intercept.Hook, error)
 			failures.WithLabelValues(op.String(), r)
 		}
 	}
+
 	now := time.Now //nolint:forbidigo // measures call latency
 	return func(_ context.Context, op storeop.Op, call func() error) error {
 		start := now()

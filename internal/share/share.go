@@ -100,6 +100,7 @@ func (p *Pool) Acquire(ctx context.Context, owner string, n int64) error {
 		p.mu.Unlock()
 		return nil
 	}
+
 	queue := p.waiting[owner]
 	if queue == nil {
 		queue = list.New()
@@ -114,6 +115,7 @@ func (p *Pool) Acquire(ctx context.Context, owner string, n int64) error {
 		return nil
 	case <-ctx.Done():
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	select {

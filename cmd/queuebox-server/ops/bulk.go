@@ -66,6 +66,7 @@ func (b *bulkOp) run(ctx context.Context, s *session, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+
 	p := s.newProgress(b.pastTense)
 	object := "the remaining messages"
 	if req.token == "" {
@@ -79,6 +80,7 @@ func (b *bulkOp) run(ctx context.Context, s *session, k *kong.Context) error {
 		if b.flags.DryRun || affected == 0 {
 			return b.finish(ctx, s, preview)
 		}
+
 		if !b.flags.Yes {
 			// Standard output is reserved for the result.
 			s.note("%s", b.account(report, true))
@@ -86,13 +88,16 @@ func (b *bulkOp) run(ctx context.Context, s *session, k *kong.Context) error {
 				return err
 			}
 		}
+
 		object = plural(affected, "message")
 		// With this token the run covers only what was previewed, and its first call can be retried.
 		req.token = preview.GetResumeToken()
 	}
+
 	if err := b.confirm(s, object); err != nil {
 		return err
 	}
+
 	last, err := s.follow(ctx, p, req.token, func(ctx context.Context, token string) (runResponse, error) {
 		req.token = token
 		return b.call(ctx, req)
@@ -108,6 +113,7 @@ func (b *bulkOp) run(ctx context.Context, s *session, k *kong.Context) error {
 		}
 		return err
 	}
+
 	if last != nil {
 		err = errors.Join(err, b.print(s, last))
 	}

@@ -52,6 +52,7 @@ func (c *connection) open(e *Env) (*session, error) {
 	if c.Timeout <= 0 {
 		return nil, UsageError{fmt.Errorf("--timeout: want more than 0, got %s", c.Timeout)}
 	}
+
 	transport, err := c.transport()
 	if err != nil {
 		return nil, UsageError{err}
@@ -60,6 +61,7 @@ func (c *connection) open(e *Env) (*session, error) {
 	if _, err := token.GetRequestMetadata(context.Background()); err != nil {
 		return nil, UsageError{err}
 	}
+
 	conn, err := grpc.NewClient("dns:///"+c.Server,
 		grpc.WithTransportCredentials(transport),
 		grpc.WithContextDialer(e.Dial),
@@ -70,6 +72,7 @@ func (c *connection) open(e *Env) (*session, error) {
 	if err != nil {
 		return nil, UsageError{fmt.Errorf("--server %s: %w", c.Server, err)}
 	}
+
 	return &session{
 		Env: e, conn: conn, server: c.Server, timeout: c.Timeout, json: c.Output == "json", tls: c.TLS(),
 		admin: queueboxv1.NewAdminServiceClient(conn), producer: queueboxv1.NewProducerServiceClient(conn),

@@ -48,6 +48,7 @@ func (c *enqueueCmd) Run(e *Env) error {
 	if err != nil {
 		return err
 	}
+
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		var now time.Time
 		if c.At.relative() || c.Expire.relative() {
@@ -55,6 +56,7 @@ func (c *enqueueCmd) Run(e *Env) error {
 				return err
 			}
 		}
+
 		resp, err := call(ctx, s, s.producer.Enqueue, &queueboxv1.EnqueueRequest{
 			Queue: c.Queue, Payload: payload, ContentType: c.ContentType, Attributes: c.Attribute, Metadata: c.Metadata, IdempotencyKey: c.IdempotencyKey,
 			OrderingKey: c.OrderingKey, Priority: c.Priority, DelayMs: delay, AvailableTime: c.At.ahead(now), ExpireTime: c.Expire.ahead(now),
@@ -64,6 +66,7 @@ func (c *enqueueCmd) Run(e *Env) error {
 		if err != nil {
 			return queueError(c.Queue, err)
 		}
+
 		if s.json {
 			return s.print(resp)
 		}

@@ -43,10 +43,12 @@ func (s *session) explain(err error) error {
 			}
 		}
 	}
+
 	if info == nil {
 		e.text = s.transportError(st)
 		return e
 	}
+
 	e.reason = info.GetReason()
 	text := st.Message()
 	if i := strings.LastIndex(text, "; "); i >= 0 && (e.reason == "QUEUE_NOT_FOUND" || e.reason == "QUEUE_NOT_EMPTY") {
@@ -55,6 +57,7 @@ func (s *session) explain(err error) error {
 	if len(violations) > 0 {
 		text = strings.Join(violations, "; ")
 	}
+
 	var fields strings.Builder
 	fields.WriteString(e.reason)
 	for _, key := range slices.Sorted(maps.Keys(info.GetMetadata())) {

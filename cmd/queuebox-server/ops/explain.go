@@ -24,6 +24,7 @@ func (c *explainCmd) Run(e *Env) error {
 		if c.ID == "" && c.IdempotencyKey == "" {
 			return s.explainQueues(ctx, c.Queue)
 		}
+
 		resp, err := call(ctx, s, s.admin.ExplainMessage, &queueboxv1.ExplainMessageRequest{Queue: c.Queue, MessageId: c.ID, IdempotencyKey: c.IdempotencyKey})
 		if err != nil {
 			return queueError(c.Queue, err)
@@ -31,6 +32,7 @@ func (c *explainCmd) Run(e *Env) error {
 		if s.json {
 			return s.print(resp)
 		}
+
 		fields := [][2]string{{"claimable now", "no"}}
 		if resp.GetClaimable() {
 			fields[0][1] = "yes"
@@ -52,6 +54,7 @@ func (c *explainCmd) Run(e *Env) error {
 		if resp.GetClaimable() {
 			fields = append(fields, [2]string{"workers", s.workerSummary(ctx, c.Queue)})
 		}
+
 		return s.printFields(fields...)
 	})
 }

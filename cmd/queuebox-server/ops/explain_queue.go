@@ -28,11 +28,13 @@ func (s *session) explainQueues(ctx context.Context, queue string) error {
 		if err != nil {
 			return queueError(name, err)
 		}
+
 		checked++
 		warn(resp.GetWarnings())
 		if queue == "" && !slices.ContainsFunc(resp.GetFindings(), (*queueboxv1.QueueFinding).GetProblem) {
 			return nil
 		}
+
 		printed++
 		if s.json {
 			return s.printWithQueue(name, resp)
@@ -45,9 +47,11 @@ func (s *session) explainQueues(ctx context.Context, queue string) error {
 		}
 		return write(s.Stdout, formatFindings(name, resp.GetFindings()))
 	}
+
 	if queue != "" {
 		return explain(queue)
 	}
+
 	missing, err := s.refusedCounts(ctx, "") // messages can be refused for queues that do not exist
 	if err != nil {
 		return err
@@ -69,6 +73,7 @@ func (s *session) explainQueues(ctx context.Context, queue string) error {
 	if err != nil || s.json {
 		return err
 	}
+
 	return s.printLine("%s checked, %s with a problem", plural(checked, "queue"), count(printed))
 }
 

@@ -156,6 +156,7 @@ func (f *filterFlags) filter(ctx context.Context, s *session, queue string) (*qu
 			return nil, err
 		}
 	}
+
 	out := &queueboxv1.MessageFilter{
 		Task:            f.Task,
 		ErrorGroup:      f.ErrorGroup,
@@ -184,6 +185,7 @@ func (f *filterFlags) filter(ctx context.Context, s *session, queue string) (*qu
 	for _, reason := range f.DeadReason {
 		out.DeadReasons = append(out.DeadReasons, queueboxv1.DeadReason(queueboxv1.DeadReason_value[wireName(deadPrefix, reason)]))
 	}
+
 	if f.Search == nil {
 		return out, nil
 	}

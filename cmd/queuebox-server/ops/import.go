@@ -95,6 +95,7 @@ func (j *importJob) read(ctx context.Context, in io.Reader) error {
 		}
 		return fmt.Errorf("line %d: %w", number, cause)
 	}
+
 	lines := bufio.NewScanner(in)
 	lines.Buffer(make([]byte, 1<<16), maxLineBytes)
 	for number = 1; lines.Scan(); number++ {
@@ -106,6 +107,7 @@ func (j *importJob) read(ctx context.Context, in io.Reader) error {
 		if err := protojson.Unmarshal(text, m); err != nil {
 			return stop(parseError(err))
 		}
+
 		if needsBatch(m) {
 			j.skipCallback(number, m)
 			continue
@@ -113,6 +115,7 @@ func (j *importJob) read(ctx context.Context, in io.Reader) error {
 		if leavesBatch(m) {
 			j.members++
 		}
+
 		batch = append(batch, importLine{number: number, message: m})
 		size += len(text)
 		if len(batch) < importLines && size < importBytes {
@@ -124,6 +127,7 @@ func (j *importJob) read(ctx context.Context, in io.Reader) error {
 		batch = nil
 		size = 0
 	}
+
 	if errors.Is(lines.Err(), bufio.ErrTooLong) {
 		return stop(errors.New("is longer than any message; each line must hold one message"))
 	}

@@ -41,11 +41,13 @@ func (c *messagesListCmd) Run(e *Env) error {
 	if c.Payload && c.Output != "json" {
 		return UsageError{errors.New("--payload: table output cannot show payloads; pass -o json too")}
 	}
+
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		filter, err := c.filter(ctx, s, c.Queue)
 		if err != nil {
 			return err
 		}
+
 		// Compute ages from the database clock, because the local clock may be skewed.
 		var skew time.Duration
 		if !s.json {
@@ -55,6 +57,7 @@ func (c *messagesListCmd) Run(e *Env) error {
 			}
 			skew = time.Until(now)
 		}
+
 		t := newMessageTable(s.Stdout)
 		p := s.newProgress("found")
 		defer p.end()
@@ -68,12 +71,14 @@ func (c *messagesListCmd) Run(e *Env) error {
 			if err != nil {
 				return queueError(c.Queue, err)
 			}
+
 			found += len(page.GetMessages())
 			req.PageToken = page.GetNextPageToken()
 			if len(page.GetMessages()) == 0 && req.GetPageToken() != "" {
 				p.print("searching; found " + count(int64(found)) + " so far")
 				continue
 			}
+
 			p.end()
 			if err := c.show(s, t, page.GetMessages(), time.Now().Add(skew)); err != nil {
 				return err
@@ -285,12 +290,14 @@ func messageFields(m *queueboxv1.Message, now time.Time) [][2]string {
 		{"priority", strconv.Itoa(int(m.GetPriority()))},
 		{"content type", m.GetContentType()},
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(m.GetAttributes())) {
 		fields = append(fields, [2]string{"attribute", name + " = " + m.GetAttributes()[name]})
 	}
 	for _, name := range slices.Sorted(maps.Keys(m.GetMetadata())) {
 		fields = append(fields, [2]string{"metadata", name + " = " + m.GetMetadata()[name]})
 	}
+
 	fields = append(fields, [2]string{"payload", plural(m.GetPayloadBytes(), "byte")})
 	if len(m.GetResult()) > 0 {
 		fields = append(fields, [2]string{"result", formatPayload(m.GetResult())})

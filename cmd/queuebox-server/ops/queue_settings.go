@@ -112,6 +112,7 @@ func (f *settingsFlags) queue(e *Env, name string) (q *queueboxv1.Queue, given b
 			return nil, false, err
 		}
 	}
+
 	if q.GetQueue() != name {
 		q.Etag = "" // it belongs to another queue
 	}
@@ -122,6 +123,7 @@ func (f *settingsFlags) queue(e *Env, name string) (q *queueboxv1.Queue, given b
 	if q.GetOwners() == nil {
 		q.Owners = map[string]queueboxv1.SettingOwner{}
 	}
+
 	for _, s := range f.settings(q, q.GetRetryPolicy()) {
 		if !s.given {
 			continue

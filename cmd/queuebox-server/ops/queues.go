@@ -73,6 +73,7 @@ func (s *session) show(q *queueboxv1.Queue) error {
 	if s.json {
 		return s.print(q)
 	}
+
 	p := q.GetRetryPolicy()
 	duration := "unlimited"
 	if q.GetMaxAttemptDurationMs() != 0 {
@@ -82,6 +83,7 @@ func (s *session) show(q *queueboxv1.Queue) error {
 	if q.GetDeadRetentionMs() != 0 {
 		dead = formatMillis(q.GetDeadRetentionMs())
 	}
+
 	return s.printFields(
 		[2]string{"queue", q.GetQueue()},
 		[2]string{"state", activity(q)},
@@ -171,6 +173,7 @@ func (c *queuesUpdateCmd) Run(e *Env) error {
 	if !given && len(reset) == 0 {
 		return errNoSetting
 	}
+
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		req := &queueboxv1.UpdateQueueRequest{Queue: q, ResetSettings: reset}
 		if len(c.GroupOverride) == 0 {
@@ -180,6 +183,7 @@ func (c *queuesUpdateCmd) Run(e *Env) error {
 			}
 			return s.show(resp.GetQueue())
 		}
+
 		updated, err := s.updateOverrides(ctx, req, func(current overrides) overrides {
 			return withLimits(current, q.GetGroupOverrides())
 		})

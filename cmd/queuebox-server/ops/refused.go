@@ -29,12 +29,14 @@ func (c *refusedListCmd) Run(e *Env) error {
 		if err != nil {
 			return err
 		}
+
 		t := newTable(s.Stdout, "QUEUE", "IDEMPOTENCY KEY", "ORDERING KEY", "GROUP", "BATCH", "SIZE", "ENQUEUED", "REASON")
 		for req := (&queueboxv1.ListRefusedMessagesRequest{Queue: c.Queue, PageSize: 1000}); ; {
 			page, err := call(ctx, s, s.admin.ListRefusedMessages, req)
 			if err != nil {
 				return err
 			}
+
 			for _, m := range page.GetMessages() {
 				if !s.json {
 					t.add(m.GetQueue(), m.GetIdempotencyKey(), m.GetOrderingKey(), m.GetGroupKey(), m.GetBatchKey(), humanize.IBytes(uint64(m.GetPayloadBytes())),
@@ -46,6 +48,7 @@ func (c *refusedListCmd) Run(e *Env) error {
 			if !s.json {
 				err = t.flush()
 			}
+
 			req.PageToken = page.GetNextPageToken()
 			if err != nil || req.GetPageToken() == "" {
 				return err

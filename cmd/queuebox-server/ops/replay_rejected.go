@@ -27,6 +27,7 @@ func (c *ReplayRejectedCmd) Run(e *Env) error {
 	if err := c.check(); err != nil {
 		return err
 	}
+
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		preview, err := call(ctx, s, s.admin.ReplayRejectedEvents, &queueboxv1.ReplayRejectedEventsRequest{
 			Queue: c.Queue, MaxMessages: c.Max, DryRun: true,
@@ -38,11 +39,13 @@ func (c *ReplayRejectedCmd) Run(e *Env) error {
 		if c.DryRun || total == 0 {
 			return c.print(s, preview)
 		}
+
 		if s.Interactive && !c.Yes {
 			if err := s.confirm("replay", fmt.Sprintf("%s in queue %s", plural(total, "message"), escape(c.Queue))); err != nil {
 				return err
 			}
 		}
+
 		sum, err := c.replay(ctx, s, total)
 		if err != nil {
 			err = fmt.Errorf("replay: %w; run the command again to continue", err)
@@ -50,6 +53,7 @@ func (c *ReplayRejectedCmd) Run(e *Env) error {
 		if err := errors.Join(err, c.print(s, sum)); err != nil {
 			return err
 		}
+
 		if sum.GetMore() {
 			s.note("more events remain; run the command again to replay them")
 		}

@@ -46,6 +46,7 @@ func (c *schedulesListCmd) Run(e *Env) error {
 				break
 			}
 		}
+
 		if s.json {
 			for _, schedule := range all {
 				if err := s.print(schedule); err != nil {
@@ -54,6 +55,7 @@ func (c *schedulesListCmd) Run(e *Env) error {
 			}
 			return nil
 		}
+
 		now, err := s.databaseTime(ctx)
 		if err != nil {
 			return err
@@ -182,12 +184,14 @@ func (c *schedulesPutCmd) Run(e *Env) error {
 	if s.CatchUpMs, err = milliseconds("catch-up", c.CatchUp); err != nil {
 		return err
 	}
+
 	if c.Payload != nil || c.PayloadFile != "" {
 		if s.Payload, err = (&PayloadFlags{c.Payload, c.PayloadFile}).Read(e); err != nil {
 			return err
 		}
 		s.Payload = append([]byte{}, s.GetPayload()...) // nil would keep the stored payload
 	}
+
 	s.ContentType = c.ContentType
 	s.Attributes = c.Attribute
 	s.GroupKey = c.GroupKey
@@ -197,6 +201,7 @@ func (c *schedulesPutCmd) Run(e *Env) error {
 	if c.Overlap != nil {
 		s.Overlap = queueboxv1.ScheduleOverlap(queueboxv1.ScheduleOverlap_value["SCHEDULE_OVERLAP_"+strings.ToUpper(*c.Overlap)])
 	}
+
 	if c.File != "" {
 		base := &queueboxv1.Schedule{}
 		if err := readJSON(e, c.File, base); err != nil {
@@ -212,6 +217,7 @@ func (c *schedulesPutCmd) Run(e *Env) error {
 		proto.Merge(base, s)
 		s = base
 	}
+
 	return showSchedule(e, &c.connection, queueboxv1.AdminServiceClient.PutSchedule, &queueboxv1.PutScheduleRequest{Schedule: s})
 }
 

@@ -77,12 +77,14 @@ func statsRow(queue string, st *queueboxv1.GetQueueStatsResponse) []string {
 	if st.GetReadyCount() > 0 || st.GetOldestDueAgeMs() > 0 {
 		oldest = formatMillis(st.GetOldestDueAgeMs())
 	}
+
 	of := func(status queueboxv1.MessageStatus, n int64) string {
 		if slices.Contains(st.GetEstimatedStatuses(), status) {
 			return "~" + count(n)
 		}
 		return count(n)
 	}
+
 	return []string{
 		queue,
 		paused,

@@ -39,6 +39,7 @@ func (c *messagesWaitCmd) Run(e *Env) error {
 			return err
 		}
 	}
+
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := c.wait(ctx, s, total)
 		if err != nil {
@@ -47,6 +48,7 @@ func (c *messagesWaitCmd) Run(e *Env) error {
 		if err := s.printOutcome(resp); err != nil {
 			return err
 		}
+
 		if resp.GetRefused() {
 			return ExitError{errors.New(`the server refused the message; see "queuebox-server refused list"`), exitDead}
 		}

@@ -28,6 +28,7 @@ func (c *watchCmd) Run(e *Env) error {
 	if c.Every < 10*time.Millisecond || c.Count < 0 {
 		return UsageError{errors.New("watch: --every must be at least 10ms and --count must not be negative")}
 	}
+
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		header := append([]string{"TIME"}, statsHeader...)
 		t := newTable(s.Stdout, slices.Clone(header)...)
@@ -58,6 +59,7 @@ func (c *watchCmd) Run(e *Env) error {
 				s.note("%s is reachable again", s.server)
 				down = false
 			}
+
 			if !s.json {
 				if err := t.flush(); err != nil {
 					return err
@@ -69,6 +71,7 @@ func (c *watchCmd) Run(e *Env) error {
 				}
 				return nil
 			}
+
 			select {
 			case <-ctx.Done():
 				return nil

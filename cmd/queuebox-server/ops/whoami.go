@@ -23,6 +23,7 @@ func (c *whoamiCmd) Run(e *Env) error {
 		if s.json {
 			return s.print(me)
 		}
+
 		var limits []string
 		limit := func(n float64, unit string) {
 			if n > 0 {
@@ -35,6 +36,7 @@ func (c *whoamiCmd) Run(e *Env) error {
 		limit(float64(l.GetStreams()), "streams")
 		limit(float64(l.GetQueues()), "queues")
 		limit(float64(l.GetMessages()), "messages")
+
 		return s.printFields(
 			[2]string{"principal", cmp.Or(me.GetPrincipal(), "none; the server does not authenticate callers")},
 			[2]string{"credential", me.GetCredentialId()},

@@ -28,6 +28,7 @@ func (c *workersListCmd) Run(e *Env) error {
 				return err
 			}
 			warn(page.GetWarnings())
+
 			for _, w := range page.GetWorkers() {
 				if s.json {
 					if err := s.print(w); err != nil {
@@ -35,6 +36,7 @@ func (c *workersListCmd) Run(e *Env) error {
 					}
 					continue
 				}
+
 				seen := "connected"
 				if !w.GetConnected() {
 					seen = duration.Format(max(0, page.GetServerTime().AsTime().Sub(w.GetLastSeenTime().AsTime()))) + " ago"
@@ -42,11 +44,13 @@ func (c *workersListCmd) Run(e *Env) error {
 				t.add(w.GetQueue(), w.GetWorkerId(), count(w.GetFreeSlots()), count(w.GetHeldCount()), seen,
 					w.GetReplica(), w.GetPrincipal(), w.GetAddress(), w.GetUserAgent())
 			}
+
 			req.PageToken = page.GetNextPageToken()
 			if req.GetPageToken() == "" {
 				break
 			}
 		}
+
 		if s.json {
 			return nil
 		}
