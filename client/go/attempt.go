@@ -32,6 +32,7 @@ func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 		var end func(error)
 		ctx, end = tracer.StartProcess(ctx, h.Message())
 		defer func() { end(d.Err) }()
+
 		// Derive settleCtx from ctx, so that the settlement's span is a child of the handler's
 		// span. Propagate cancellation from r.settleCtx only, not from the handler's context.
 		var cancel context.CancelCauseFunc
@@ -40,12 +41,14 @@ func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 		stop := context.AfterFunc(r.settleCtx, func() { cancel(context.Cause(r.settleCtx)) })
 		defer stop()
 	}
+
 	route := r.routeFor(ctx, h)
 	timedOut := make(chan struct{})
 	timer := time.AfterFunc(route.timeout, func() {
 		defer close(timedOut)
 		r.timeOut(settleCtx, h, route.timeout)
 	})
+
 	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
 	// runtime.Goexit (as t.Fatal does).
 	defer func() {
@@ -57,6 +60,7 @@ func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 			d.Text = wireText(d.Text + errtext.PanicFrames())
 			r.logger.ErrorContext(ctx, "handler panicked", h.logArgs("panic", text, "stack", string(debug.Stack()))...)
 		}
+
 		if timer.Stop() {
 			r.settle(settleCtx, h, &d)
 		} else {
@@ -64,6 +68,7 @@ func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 			d.Err = ErrHandlerTimeout
 		}
 	}()
+
 	d = decision.For(route.handler(ctx, h))
 }
 
@@ -83,6 +88,7 @@ func (r *run) routeFor(ctx context.Context, h *Handle) route {
 	if found, ok := r.routes[AnyTask]; ok && task != "" {
 		return found
 	}
+
 	err := &decision.UnhandledError{Task: task}
 	r.client.warnUnhandled(ctx, r.logger, r.config.Queue, err)
 	return route{handler: func(context.Context, *Handle) error { return err }, timeout: NoTimeout}
@@ -95,6 +101,7 @@ func (r *run) timeOut(ctx context.Context, h *Handle, timeout time.Duration) {
 	r.logger.WarnContext(ctx, "handler timed out; it occupies a concurrency slot until it returns",
 		h.logArgs("timeout", timeout)...)
 	h.cancelHandler(cause)
+
 	var retry func()
 	retry = func() {
 		_, err := h.retry(ctx, "", cause.Error(), 0)
@@ -117,12 +124,14 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 		}
 		return
 	}
+
 	if d.Action == decision.Complete && h.wasDetached() {
 		// The handler tried to settle the message in its own database transaction. The message is
 		// still unsettled, which means that the transaction rolled back. Retry the message, because
 		// completing it would report success for writes that were never committed.
 		*d = decision.For(errRolledBack)
 	}
+
 	var (
 		settled Settled
 		err     error
@@ -149,6 +158,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 	default:
 		settled, err = h.retry(ctx, d.Code, d.Text, d.Delay)
 	}
+
 	if d.Err != nil {
 		attributes := logAttributes(h, d)
 		if err == nil {
@@ -159,6 +169,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 		}
 		r.logger.WarnContext(ctx, "handler failed", attributes...)
 	}
+
 	if err == nil {
 		return
 	}
@@ -166,6 +177,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 	if h.done() || ctx.Err() != nil {
 		return
 	}
+
 	// The settlement was rejected. Settle differently, so that the message need not wait for its
 	// lease to expire. If a follow-up can never be stored, a retry would only repeat side effects.
 	_, followUps := h.output()
@@ -190,6 +202,7 @@ func (r *run) complete(ctx context.Context, h *Handle) (Settled, error) {
 		h.dropResult(err)
 		settled, err = r.completeWhenRoom(ctx, h)
 	}
+
 	if reason := h.droppedResult(); err == nil && reason != "" {
 		r.logger.WarnContext(ctx, "message completed without its result", "message_id", h.message.ID, "error", reason)
 	}
@@ -215,6 +228,7 @@ func (r *run) completeWhenRoom(ctx context.Context, h *Handle) (Settled, error) 
 		if !noRoom || retries == roomRetries || h.done() {
 			return settled, err
 		}
+
 		if retries == 0 {
 			r.logger.WarnContext(ctx, "waiting for room for follow-ups", "message_id", h.message.ID, "error", err)
 		}

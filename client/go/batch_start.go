@@ -119,6 +119,7 @@ func batchRequests(queue, key string, members []Member, callback *NewMessage) ([
 	if callback.AfterBatch != "" {
 		return nil, invalid("after_batch", "is set by StartBatch")
 	}
+
 	last := callback.request(queue)
 	last.IdempotencyKey = key
 	last.AfterBatch = key
@@ -129,6 +130,7 @@ func batchRequests(queue, key string, members []Member, callback *NewMessage) ([
 		last.AfterBatch = ""
 		last.RequireSuccess = false
 	}
+
 	// The hash keeps the keys short, and apart from those of a batch with another home.
 	prefix := sha256.Sum256([]byte(queue + "\x00" + key))
 	requests := make([]*queueboxv1.EnqueueRequest, 0, len(members)+1)

@@ -44,6 +44,7 @@ func (h *Handle) LoadCheckpoint(v any) (bool, error) {
 	if len(data) == 0 {
 		return false, nil
 	}
+
 	if err := (JSONCodec{}).Unmarshal(data, v); err != nil {
 		return false, fmt.Errorf("queuebox: decode the checkpoint of message %s: %w", h.message.ID, err)
 	}
@@ -66,6 +67,7 @@ func (h *Handle) SaveCheckpoint(ctx context.Context, value any, progress string)
 	if len(data) > maxCheckpointBytes {
 		return invalid("checkpoint", "has %d bytes; the limit is %d", len(data), maxCheckpointBytes).err(op)
 	}
+
 	req := &queueboxv1.RenewRequest{Checkpoint: data}
 	if progress != "" {
 		req.Progress = compat.New(errtext.Clean(progress, maxProgressBytes))
@@ -89,6 +91,7 @@ func (h *Handle) save(ctx context.Context, op string, req *queueboxv1.RenewReque
 	if cause := context.Cause(ctx); errors.Is(cause, ErrStopped) || errors.Is(cause, ErrCancelled) {
 		ctx = context.WithoutCancel(ctx) // the claim is still held, and this is the last chance to save
 	}
+
 	h.saveMu.Lock()
 	defer h.saveMu.Unlock()
 	h.sequence++
@@ -96,6 +99,7 @@ func (h *Handle) save(ctx context.Context, op string, req *queueboxv1.RenewReque
 	req.MessageId = h.message.ID
 	req.ClaimToken = *h.token
 	req.CheckpointSequence = h.sequence
+
 	r := h.renewer
 	r.mu.Lock()
 	pause := leaseBackoff(h.lease)
@@ -111,6 +115,7 @@ func (h *Handle) save(ctx context.Context, op string, req *queueboxv1.RenewReque
 		if err := r.client.checkActive(ctx); err != nil {
 			return err
 		}
+
 		limited, cancel := context.WithTimeout(ctx, leaseCallTimeout)
 		resp, err := r.client.worker.Renew(limited, req)
 		cancel()
@@ -118,6 +123,7 @@ func (h *Handle) save(ctx context.Context, op string, req *queueboxv1.RenewReque
 			h.saved(req, resp)
 			return nil
 		}
+
 		switch e := fromRPC(op, err); {
 		case e.endsClaim():
 			r.mu.Lock()
@@ -144,6 +150,7 @@ func (h *Handle) saved(req *queueboxv1.RenewRequest, resp *queueboxv1.RenewRespo
 	if h.state == held && resp.GetCancelRequested() {
 		h.requestCancel()
 	}
+
 	if r.heartbeat.releaseOnClose {
 		// ReleaseOnClose ends only the leases that were last renewed on the stream (T3).
 		h.renewAt = now()

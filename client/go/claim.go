@@ -81,10 +81,12 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 	if req.GetWorkerId() == "" {
 		req.WorkerId = c.workerID
 	}
+
 	renewer := c.renewer(o.Queue)
 	if worker != nil {
 		renewer = worker.renewer
 	}
+
 	begin := now()
 	pause := retryBackoff{base: 25 * time.Millisecond, limit: time.Second}
 	for {
@@ -93,6 +95,7 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 			poll.Wait = 0 // a misspelled queue name must not stay unreported for a whole long poll
 		}
 		wait := poll.remaining(begin)
+
 		sent := now()
 		resp, asked, err := c.claimOnce(ctx, req, poll, begin, worker)
 		interrupted := err != nil && ctx.Err() != nil
@@ -103,6 +106,7 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 		if err != nil {
 			return nil, err
 		}
+
 		received := now()
 		if len(resp.GetMessages()) > 0 {
 			handles, err := renewer.newHandles(ctx, o.Lease, resp.GetMessages(), asked, received)
@@ -119,6 +123,7 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 				return nil, err
 			}
 		}
+
 		if resp.GetEmptyReason() == queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN {
 			renewer.unknownQueue.Do(func() {
 				logger := c.logger.With("queue", o.Queue)
@@ -128,6 +133,7 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 				logger.WarnContext(ctx, "queue does not exist; waiting until it is created; check the queue name")
 			})
 		}
+
 		if o.remaining(begin) <= 0 {
 			return nil, nil
 		}
@@ -163,11 +169,13 @@ func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o 
 		if err := c.checkActive(ctx); err != nil {
 			return nil, sent, err
 		}
+
 		wait := o.remaining(begin)
 		if worker != nil && !worker.connected() {
 			wait = 0 // the worker's status must not wait for a long poll to end
 		}
 		req.WaitMs = milliseconds(wait)
+
 		attempt, cancel := context.WithTimeout(ctx, wait+claimSlack)
 		resp, err := c.worker.Claim(attempt, req)
 		cancel()
@@ -177,6 +185,7 @@ func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o 
 		if err == nil {
 			return resp, sent, nil
 		}
+
 		e := fromRPC("claim", err)
 		if err := c.checkActive(ctx); err != nil {
 			return nil, sent, err
@@ -184,6 +193,7 @@ func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o 
 		if !e.transient() && !e.busy() {
 			return nil, sent, e
 		}
+
 		c.warnRetrying(ctx, "claim failed; retrying", o.Queue, e)
 		if err := c.sleep(ctx, pause.next(e.RetryDelay)); err != nil {
 			return nil, sent, err
@@ -209,6 +219,7 @@ func (r *renewer) newHandles(ctx context.Context, lease time.Duration, claimed [
 	for i, m := range claimed {
 		handles[i] = newHandle(detached, r, m, lease, asked, received)
 	}
+
 	if !r.add(handles...) {
 		return nil, ErrClosed
 	}

@@ -92,6 +92,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	if v := cmp.Or(checkName("worker_id", s.workerID), checkNotNegative("request_timeout", s.requestTimeout)); v != nil {
 		return nil, v.err("dial")
 	}
+
 	target, err := resolveAddress(target)
 	if err != nil {
 		return nil, err
@@ -100,6 +101,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	address := target
 	if host, _, _ := net.SplitHostPort(target); !namesResolver(target) && net.ParseIP(host) == nil && !loopback(target) {
 		// gRPC's DNS resolver looks a name up at most every 30 s, which is a whole lease. Without
@@ -110,6 +112,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("queuebox: dial %q: %w", target, err)
 	}
+
 	if s.tracer != nil {
 		s.tracer = safeTracer{s.tracer, s.logger}
 	}
@@ -133,6 +136,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		declarations:  make(map[string]declaration),
 		claimSettings: make(map[string]*QueueSettings),
 	}
+
 	c.privateAPI = private.New(clientAPI{c})
 	c.heartbeat = &heartbeat{client: c, renewers: c.allRenewers}
 	c.settler = newSettler(c)

@@ -51,6 +51,7 @@ func (c *Client) logConnectivity() {
 			return
 		case connectivity.Idle, connectivity.Connecting:
 		}
+
 		c.conn.WaitForStateChange(next, state)
 		done()
 		if c.lifetime.Err() != nil {

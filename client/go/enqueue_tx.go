@@ -63,6 +63,7 @@ func EnqueueTx(ctx context.Context, tx Tx, tracer Tracer, queue string, ms ...Ne
 	if len(ms) == 0 {
 		return nil, nil
 	}
+
 	ms = slices.Clone(ms)
 	if tracer != nil {
 		tracer = safeTracer{tracer, slog.Default()}
@@ -70,6 +71,7 @@ func EnqueueTx(ctx context.Context, tx Tx, tracer Tracer, queue string, ms ...Ne
 		ctx, end = tracer.StartEnqueue(ctx, queue, len(ms))
 		defer func() { end(err) }()
 	}
+
 	for i := range ms {
 		m := &ms[i]
 		if tracer != nil {
@@ -86,6 +88,7 @@ func EnqueueTx(ctx context.Context, tx Tx, tracer Tracer, queue string, ms ...Ne
 		}
 		targets = append(targets, Target{IdempotencyKey: m.IdempotencyKey})
 	}
+
 	if recorder, ok := faketx.From(ctx).(txRecorder); ok {
 		err = recorder.Record(ctx, tx, queue, ms)
 	} else {

@@ -14,6 +14,7 @@ func (s *settings) readEnvironment() *violation {
 	if v := cmp.Or(v1, v2, s.readToken()); v != nil || s.insecure {
 		return v
 	}
+
 	explicit := s.tls != tlsSettings{}
 	var env tlsSettings
 	if s.tls.caFile == "" && s.tls.base == nil {
@@ -23,6 +24,7 @@ func (s *settings) readEnvironment() *violation {
 		}
 		s.tls.caFile = env.caFile
 	}
+
 	if s.tls.certFile == "" && s.tls.base == nil {
 		env.certFile = os.Getenv("QUEUEBOX_CLIENT_CERT")
 		env.keyFile = os.Getenv("QUEUEBOX_CLIENT_KEY")
@@ -32,6 +34,7 @@ func (s *settings) readEnvironment() *violation {
 		s.tls.certFile = env.certFile
 		s.tls.keyFile = cmp.Or(s.tls.keyFile, env.keyFile)
 	}
+
 	switch {
 	case explicit:
 	case plaintext && (useTLS || env != tlsSettings{}):

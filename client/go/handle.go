@@ -110,13 +110,16 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 		mustRenew: r.heartbeat.releaseOnClose,
 	}
 	h.confirmBy = received.Add(h.lease)
+
 	h.messageCopy = compat.New(*h.message)
 	// Metadata carries the message's trace context. Clone the map so that the application cannot
 	// modify h.message.Metadata through messageCopy.
 	h.messageCopy.Metadata = maps.Clone(h.message.Metadata)
+
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
 	h.workCtx, h.cancelWork = context.WithCancelCause(h.ctx)
 	h.privateAPI = private.New(handleAPI{h})
+
 	// Schedule the first renewal from the remaining time, which can be much shorter than the lease
 	// duration. A retried Claim RPC may return the lease granted to the original request, without
 	// extending it (C14).
@@ -146,11 +149,13 @@ func (h *Handle) confirm(ctx context.Context) bool {
 			h.renewer.mu.Unlock()
 			return isHeld
 		}
+
 		renewed := make(chan struct{}, 1)
 		h.renewed = renewed
 		h.renewAt = now()
 		h.renewer.mu.Unlock()
 		h.renewer.signal()
+
 		select {
 		case <-renewed:
 		case <-h.ctx.Done():
@@ -298,6 +303,7 @@ func (h *Handle) whenHeld(f func()) {
 		h.onResume = f
 	}
 	h.renewer.mu.Unlock()
+
 	if state == held {
 		f()
 	}
@@ -354,6 +360,7 @@ func (h *Handle) SetFollowUps(followUps ...FollowUp) error {
 	if err := h.checkHeld("set follow-ups"); err != nil {
 		return err
 	}
+
 	h.followUps = slices.Clone(followUps)
 	for i := range followUps {
 		h.followUps[i].Queue = cmp.Or(followUps[i].Queue, h.message.Queue)

@@ -70,6 +70,7 @@ func (b *heartbeat) renew(ctx context.Context, req *queueboxv1.BatchRenewRequest
 	case <-s.done:
 	case <-time.After(patience):
 	}
+
 	resp, err := b.client.worker.BatchRenew(ctx, req)
 	if err == nil && b.releaseOnClose {
 		b.warning.Do(func() {
@@ -113,6 +114,7 @@ func (b *heartbeat) serve(ctx context.Context, s *heartbeatStream) {
 	if err != nil {
 		return
 	}
+
 	answers := make(chan []*queueboxv1.RenewResult)
 	b.client.start(func() { b.receive(s, wire, answers) })
 
@@ -128,6 +130,7 @@ func (b *heartbeat) serve(ctx context.Context, s *heartbeatStream) {
 		if err != nil {
 			return
 		}
+
 		select {
 		case results := <-answers:
 			opening.Stop()
@@ -135,6 +138,7 @@ func (b *heartbeat) serve(ctx context.Context, s *heartbeatStream) {
 		case <-s.done:
 			return
 		}
+
 		select {
 		case x = <-s.exchanges:
 		case <-s.done:
@@ -150,6 +154,7 @@ func (b *heartbeat) receive(s *heartbeatStream, wire queueboxv1.WorkerService_He
 		if err != nil || resp.GetDraining() {
 			break
 		}
+
 		if revocations := resp.GetRevocations(); len(revocations) > 0 {
 			for _, r := range b.renewers() {
 				r.revoke(revocations)
@@ -162,6 +167,7 @@ func (b *heartbeat) receive(s *heartbeatStream, wire queueboxv1.WorkerService_He
 			}
 		}
 	}
+
 	s.cancel()
 	for _, r := range b.renewers() {
 		r.streamEnded(s)

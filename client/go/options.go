@@ -109,6 +109,7 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	if v := s.readEnvironment(); v != nil {
 		return nil, v.err("dial")
 	}
+
 	local := loopback(target)
 	var transport credentials.TransportCredentials
 	switch {
@@ -123,6 +124,7 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	default:
 		transport = impliedTLS{credentials.NewTLS(&tls.Config{MinVersion: tls.VersionTLS12})}
 	}
+
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(transport),
 		grpc.WithUserAgent(userAgent),

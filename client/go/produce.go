@@ -34,6 +34,7 @@ func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op str
 	deadline := now().Add(c.requestTimeout)
 	limited, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
+
 	pause := retryBackoff{base: 25 * time.Millisecond, limit: time.Second}
 	var sent, maybeApplied bool
 	for {
@@ -42,18 +43,21 @@ func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op str
 		if err == nil {
 			return resp, nil
 		}
+
 		e := fromRPC(op, err).orTooLarge(req)
 		if server.Addr != nil {
 			sent = true
 			maybeApplied = maybeApplied || !e.changedNothing()
 		}
 		e.MaybeApplied = maybeApplied
+
 		timedOut := e.Code() == codes.DeadlineExceeded
 		retry := e.Reason == ReasonPrincipalLimit || (e.transient() && mayRetry(e)) || (timedOut && !sent)
 		if delay := pause.next(e.RetryDelay); retry && now().Add(delay).Before(deadline) && c.sleep(limited, delay) == nil {
 			c.logger.DebugContext(ctx, "request failed; retrying", "call", op, "error", e)
 			continue
 		}
+
 		// Find out whether the call was ended by ctx rather than by the request timeout. ctx.Err is
 		// not enough, because the server can report that the deadline of ctx has passed just before
 		// ctx itself is done.

@@ -26,6 +26,7 @@ func (q *Queue[T]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error)
 	if err := q.client.declareForClaim(ctx, q.name, q.settings); err != nil {
 		return nil, err
 	}
+
 	deadline := now().Add(o.Wait)
 	skipped := 0
 	for {
@@ -33,6 +34,7 @@ func (q *Queue[T]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error)
 		if err != nil || len(handles) == 0 {
 			return nil, err
 		}
+
 		var jobs []*Job[T]
 		for _, h := range handles {
 			if job := q.accept(ctx, h); job != nil {
@@ -42,6 +44,7 @@ func (q *Queue[T]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error)
 		if len(jobs) > 0 {
 			return jobs, nil
 		}
+
 		if o.Wait > 0 {
 			o.Wait = max(deadline.Sub(now()), 0)
 		}

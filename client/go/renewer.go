@@ -60,6 +60,7 @@ func (r *renewer) add(handles ...*Handle) bool {
 			r.handles[h] = struct{}{}
 		}
 	}
+
 	if !r.running {
 		if !r.client.start(r.run) {
 			for _, h := range handles {
@@ -70,6 +71,7 @@ func (r *renewer) add(handles ...*Handle) bool {
 		r.running = true
 		return true
 	}
+
 	for _, h := range handles {
 		if h.renewAt.Before(r.nextWake) || h.deadline.Before(r.nextWake) {
 			r.signal()
@@ -103,6 +105,7 @@ func (r *renewer) revoke(revocations []*queueboxv1.Revocation) {
 	for _, v := range revocations {
 		byToken[v.GetClaimToken()] = v
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for h := range r.handles {
@@ -151,6 +154,7 @@ func (r *renewer) run() {
 		for batch := range slices.Chunk(due, maxRenewals) {
 			r.client.start(func() { r.renew(batch) })
 		}
+
 		timer.Reset(pause)
 		select {
 		case <-timer.C:
@@ -174,6 +178,7 @@ func (r *renewer) step(at time.Time) []*Handle {
 		dueNow := !h.renewalInFlight && !h.renewAt.After(at)
 		anyDue = anyDue || dueNow
 	}
+
 	var due []*Handle
 	for h := range r.handles {
 		dueSoon := !h.renewalInFlight && !h.renewAt.After(at.Add(h.lease/6))
@@ -239,6 +244,7 @@ func (h *Handle) sentOn(stream *heartbeatStream) {
 		h.resubscribe = 0
 		return
 	}
+
 	h.resubscribe = min(max(2*h.resubscribe, subscribeDelay), h.lease)
 	h.renewAt = earlier(h.renewAt, now().Add(h.resubscribe))
 }
@@ -257,6 +263,7 @@ func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent ti
 		if !h.capped {
 			h.lease = remaining
 		}
+
 		h.renewAt = sent.Add(renewInterval(h.lease))
 		h.retries = leaseBackoff(h.lease)
 		if renewed.GetCancelRequested() {
@@ -266,6 +273,7 @@ func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent ti
 		notify(h.renewed)
 		return
 	}
+
 	e := fromItem("renew", result.GetError())
 	switch e.Reason {
 	case ReasonClaimLost, ReasonClaimSettled, ReasonMessageNotFound:

@@ -73,6 +73,7 @@ func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[
 		leases = newRenewer(b, config.Queue)
 		b.renewers = func() []*renewer { return []*renewer{leases} }
 	}
+
 	logger := w.logger.With("queue", config.Queue)
 	return &run{
 		renewer:        leases,
@@ -92,6 +93,7 @@ func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[
 // stopWorker, so that the worker stops consuming its other queues at the same time.
 func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 	r.logger.InfoContext(ctx, "worker started", "worker_id", r.config.WorkerID, "concurrency", r.config.Concurrency)
+
 	// Handlers and settlements may continue for up to StopTimeout after ctx is cancelled, so their
 	// contexts must not inherit the cancellation.
 	detached := context.WithoutCancel(ctx)
@@ -114,6 +116,7 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 		}
 		stopWorker(err)
 	})
+
 	<-ctx.Done()
 	at := now() // the end of the last claim counts toward StopTimeout
 	polling.Wait()
@@ -313,6 +316,7 @@ func (r *run) acquire(h *Handle) (unlock func(), ok bool) {
 	if unlock != nil {
 		return unlock, true
 	}
+
 	timeout := time.NewTimer(previousHandlerTimeout)
 	defer timeout.Stop()
 	for {
@@ -347,6 +351,7 @@ func (c *Client) acquire(key runningKey) (other <-chan struct{}, unlock func()) 
 		}
 		return ended, nil
 	}
+
 	c.running[key] = nil
 	return nil, func() {
 		c.runningMu.Lock()
@@ -399,6 +404,7 @@ func (r *run) stop(at time.Time) error {
 	if closedWithin(idle, until(8)) {
 		return nil
 	}
+
 	r.cancelHandlerCtx(ErrStopped)
 	r.mu.Lock()
 	for _, cancel := range r.handlerCancels {
@@ -408,6 +414,7 @@ func (r *run) stop(at time.Time) error {
 	if closedWithin(idle, until(9)) {
 		return nil
 	}
+
 	var releases sync.WaitGroup
 	r.mu.Lock()
 	left := len(r.handlerCancels)
@@ -417,11 +424,13 @@ func (r *run) stop(at time.Time) error {
 	r.mu.Unlock()
 	// A release that begins after the stop timeout ignores settleCtx, and can outlast it.
 	closedWithin(whenDone(&releases), until(10))
+
 	r.mu.Lock()
 	for h := range r.handlerCancels {
 		h.abandon(ErrStopped) // if the release failed, let the lease expire
 	}
 	r.mu.Unlock()
+
 	select {
 	case <-idle:
 		return nil

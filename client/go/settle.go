@@ -83,6 +83,7 @@ func (h *Handle) Complete(ctx context.Context) (Settled, error) {
 	for i := range followUps {
 		req.FollowUps = append(req.FollowUps, followUps[i].request(followUps[i].Queue))
 	}
+
 	if v := cmp.Or(checkSize("result", req.GetResult()), checkEnqueues("follow_ups", req.GetFollowUps())); v != nil {
 		return Settled{}, v.err("complete")
 	}
@@ -148,10 +149,12 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 	if hasEnded(ctx) {
 		ctx = context.WithoutCancel(ctx) // what ended the work must not suppress its outcome (K4, S14)
 	}
+
 	lease, deadline, err := h.beginSettle(op)
 	if err != nil {
 		return Settled{}, err
 	}
+
 	client := h.renewer.client
 	if client.tracer != nil {
 		var end func(error)
@@ -159,6 +162,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		defer func() { end(err) }()
 		client.injectTrace(ctx, item.GetComplete().GetFollowUps())
 	}
+
 	st := &settlement{
 		op:        op,
 		item:      item,
@@ -168,6 +172,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		followUps: len(item.GetComplete().GetFollowUps()),
 		deadline:  deadline,
 	}
+
 	pause := leaseBackoff(lease)
 	maybeWritten := false
 	var rejected rejections
@@ -182,6 +187,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		if !result.sent && !maybeWritten {
 			return Settled{}, h.abortSettle(ctx, result.err)
 		}
+
 		cause := result.err
 		var d time.Duration
 		if e, ok := compat.AsType[*Error](result.err); ok && result.sent {
@@ -201,15 +207,18 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 				h.resume()
 				return Settled{}, e
 			}
+
 			maybeWritten = maybeWritten || !temporary
 			client.warnRetrying(ctx, "settlement failed; retrying", h.message.Queue, e)
 			d = pause.next(e.RetryDelay)
 		}
+
 		if result.sent && now().Add(d).Before(deadline) {
 			if cause = client.sleep(ctx, d); cause == nil {
 				continue
 			}
 		}
+
 		if !maybeWritten {
 			return Settled{}, h.abortSettle(ctx, cause)
 		}
@@ -266,6 +275,7 @@ func (h *Handle) beginSettle(op string) (lease time.Duration, deadline time.Time
 		h.renewer.lose(h, lost)
 		return 0, time.Time{}, lost
 	}
+
 	h.state = settling
 	delete(h.renewer.handles, h)
 	h.renewer.stopIfIdle()
@@ -287,6 +297,7 @@ func (h *Handle) resume() {
 	onResume := h.onResume
 	h.onResume = nil
 	h.renewer.mu.Unlock()
+
 	if onResume != nil {
 		onResume() // first, so that a claim that it gives up is not renewed once more
 	}

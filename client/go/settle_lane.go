@@ -112,6 +112,7 @@ func (l *settleLane) try(ctx context.Context, st *settlement) settleResult {
 		l.handOff()
 		return result
 	}
+
 	st.sent = false
 	if st.result == nil {
 		st.result = make(chan settleResult, 1)
@@ -134,6 +135,7 @@ func (l *settleLane) enqueue(st *settlement) {
 		l.waitingSince = now()
 	}
 	l.waiting = append(l.waiting, st)
+
 	if l.armed {
 		return
 	}
@@ -155,6 +157,7 @@ func (l *settleLane) withdraw(ctx context.Context, st *settlement) settleResult 
 		return result
 	default:
 	}
+
 	if st.sent {
 		return settleResult{err: fromRPC(st.op, status.FromContextError(ctx.Err()).Err()), sent: true}
 	}
@@ -175,6 +178,7 @@ func (l *settleLane) handOff() {
 		return
 	}
 	l.mu.Unlock()
+
 	if !l.client.start(l.drain) {
 		l.failClosed(&l.inFlight)
 	}
@@ -198,6 +202,7 @@ func (l *settleLane) nextBatch() []*settlement {
 		l.failClosed(&l.inFlight)
 		return nil
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failExpired(now())
@@ -223,6 +228,7 @@ func (l *settleLane) dequeue() []*settlement {
 		st.sent = true
 		n++
 	}
+
 	if n == 0 {
 		return nil
 	}
@@ -260,6 +266,7 @@ func (l *settleLane) checkStall() {
 		l.mu.Unlock()
 		return
 	}
+
 	pause := settleStall
 	begin := false
 	if waited := at.Sub(l.waitingSince); waited < settleStall {
@@ -270,6 +277,7 @@ func (l *settleLane) checkStall() {
 	}
 	l.stallTimer.Reset(pause)
 	l.mu.Unlock()
+
 	if begin && !l.client.start(l.sendExtra) {
 		l.failClosed(&l.extraInFlight)
 	}
@@ -280,9 +288,11 @@ func (l *settleLane) sendExtra() {
 	l.mu.Lock()
 	batch := l.dequeue()
 	l.mu.Unlock()
+
 	if batch != nil {
 		l.client.settleBatch(batch)
 	}
+
 	l.mu.Lock()
 	l.extraInFlight--
 	l.mu.Unlock()

@@ -14,6 +14,7 @@ import (
 func (c *Client) settleUnary(ctx context.Context, st *settlement) settleResult {
 	ctx, cancel := context.WithTimeout(ctx, leaseCallTimeout)
 	defer cancel()
+
 	var (
 		settled Settled
 		err     error
@@ -49,6 +50,7 @@ func (c *Client) settleUnary(ctx context.Context, st *settlement) settleResult {
 			AvailableTime:  timeOf(resp.GetAvailableTime()),
 		}
 	}
+
 	if err != nil {
 		return settleResult{err: fromRPC(st.op, err).orTooLarge(st.item), sent: true}
 	}
@@ -61,10 +63,12 @@ func (c *Client) settleBatch(batch []*settlement) {
 		batch[0].result <- c.settleUnary(c.lifetime, batch[0])
 		return
 	}
+
 	req := &queueboxv1.BatchSettleRequest{Items: make([]*queueboxv1.SettleItem, len(batch))}
 	for i, st := range batch {
 		req.Items[i] = st.item
 	}
+
 	ctx, cancel := context.WithTimeout(c.lifetime, leaseCallTimeout)
 	resp, err := c.worker.BatchSettle(ctx, req)
 	cancel()
@@ -84,6 +88,7 @@ func (c *Client) settleBatch(batch []*settlement) {
 		}
 		return
 	}
+
 	for i, st := range batch {
 		st.result <- resultOf(st.op, resp.GetResults()[i])
 	}

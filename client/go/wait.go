@@ -45,6 +45,7 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 	if v := checkTarget(queue, target); v != nil {
 		return Finished{}, v.err("wait")
 	}
+
 	req := &queueboxv1.WaitMessageRequest{Queue: queue, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey}
 	if c.conn.GetState() != connectivity.Ready {
 		// Fail if the server cannot be reached within the request timeout, so that a wrong address
@@ -54,6 +55,7 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 			return Finished{}, err
 		}
 	}
+
 	req.WaitMs = maxPollWait.Milliseconds()
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
 	var rejected rejections
@@ -79,6 +81,7 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 			}
 			c.warnRetrying(ctx, "wait failed; retrying", queue, e)
 		}
+
 		if err := c.sleep(ctx, pause.next(requested)); err != nil {
 			return Finished{}, err
 		}

@@ -78,12 +78,14 @@ func (w *Worker) Run(ctx context.Context) error {
 		w.fail(v.err("run"))
 		return v.err("run")
 	}
+
 	w.mu.Lock()
 	w.state = WorkerRunning
 	w.failure = nil
 	w.runs = runs
 	w.mu.Unlock()
 	defer w.setState(WorkerStopped)
+
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	errs := make([]error, len(runs))
@@ -98,6 +100,7 @@ func (w *Worker) Run(ctx context.Context) error {
 			})
 		})
 	}
+
 	<-ctx.Done()
 	w.setState(WorkerStopping)
 	wg.Wait()
@@ -110,10 +113,12 @@ func (w *Worker) prepare() ([]*run, *violation) {
 	if len(w.subscriptions) == 0 {
 		return nil, invalid("handler", "is missing; call Queue.Handle before Run")
 	}
+
 	byQueue := map[string][]subscription{}
 	for _, s := range w.subscriptions {
 		byQueue[s.queue] = append(byQueue[s.queue], s)
 	}
+
 	var runs []*run
 	for _, queue := range slices.Sorted(maps.Keys(byQueue)) {
 		r, v := w.prepareQueue(queue, byQueue[queue])
@@ -134,6 +139,7 @@ func (w *Worker) prepareQueue(queue string, subscriptions []subscription) (*run,
 		} else if ok {
 			return nil, invalid("queue", "%q has more than one handler", queue)
 		}
+
 		handler, v := w.wrap(s)
 		v = cmp.Or(v, checkNotNegative("handler_timeout", s.options.timeout), shared.add(s))
 		if v != nil {
@@ -141,6 +147,7 @@ func (w *Worker) prepareQueue(queue string, subscriptions []subscription) (*run,
 		}
 		routes[s.task] = route{handler: handler, timeout: cmp.Or(s.options.timeout, w.config.HandlerTimeout, defaultHandlerTimeout)}
 	}
+
 	config := w.config
 	config.Queue = queue
 	config.Concurrency = cmp.Or(shared.concurrency, config.Concurrency)
@@ -167,6 +174,7 @@ func (o *queueOptions) add(s subscription) *violation {
 	o.prefetch = cmp.Or(o.prefetch, s.options.prefetch)
 	o.lease = cmp.Or(o.lease, s.options.lease)
 	o.settings = cmp.Or(o.settings, s.settings)
+
 	switch {
 	case s.options.concurrency != 0 && s.options.concurrency != o.concurrency:
 		return invalid("concurrency", conflict, o.concurrency, s.options.concurrency, s.queue)

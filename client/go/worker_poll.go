@@ -59,6 +59,7 @@ func (r *run) poll(ctx context.Context) error {
 			rejected = rejections{}
 			pause.failures = 0
 		}
+
 		switch {
 		case err == nil:
 			continue
@@ -73,6 +74,7 @@ func (r *run) poll(ctx context.Context) error {
 				r.logger.ErrorContext(ctx, "claim failed", "error", err)
 			}
 		}
+
 		if r.client.sleep(ctx, pause.next(0)) != nil && ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}

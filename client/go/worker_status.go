@@ -51,6 +51,7 @@ func (w *Worker) Status() WorkerStatus {
 		if err == nil && w.client.conn.GetState() == connectivity.TransientFailure {
 			err = ErrUnavailable
 		}
+
 		stuck := r.stuck.Err()
 		switch {
 		case w.state != WorkerRunning, s.State == WorkerStuck:
@@ -64,6 +65,7 @@ func (w *Worker) Status() WorkerStatus {
 			s.State = WorkerStarting
 		}
 	}
+
 	s.Healthy = s.State == WorkerRunning
 	return s
 }
@@ -85,6 +87,7 @@ func (w *Worker) fail(err error) {
 	w.state = WorkerFailed
 	w.failure = errors.Join(w.failure, err)
 	w.mu.Unlock()
+
 	if first && w.config.OnFailure != nil {
 		w.config.OnFailure(err)
 	}

@@ -69,12 +69,14 @@ func (o outbox) Insert(ctx context.Context, queue string, ms []queuebox.NewMessa
 	if session != nil && !session.TransactionRunning() {
 		return errors.New("mongotx: the context's session has no transaction; enqueue from the callback of Session.WithTransaction")
 	}
+
 	documents := make([]any, len(ms))
 	for i := range ms {
 		m := &ms[i]
 		if err := check(queue, m); err != nil {
 			return err
 		}
+
 		document := bson.M{
 			// MongoDB replaces the empty timestamp in "at" with the current one when it inserts the
 			// document.
@@ -90,6 +92,7 @@ func (o outbox) Insert(ctx context.Context, queue string, ms []queuebox.NewMessa
 		}
 		documents[i] = document
 	}
+
 	insert := func(ctx context.Context) error {
 		_, err := o.collection.InsertMany(ctx, documents)
 		return err

@@ -120,6 +120,7 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 		return queuebox.Settled{}, err
 	}
 	defer claim.Resume() // does nothing after claim.Settled, claim.Lost or claim.Unknown
+
 	var followUps []queuebox.FollowUp
 	if mark["mark.action"] == actionComplete {
 		var result []byte
@@ -130,11 +131,13 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 			return queuebox.Settled{}, err
 		}
 	}
+
 	session, err := db.Client().StartSession()
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
 	defer session.EndSession(context.WithoutCancel(ctx))
+
 	var (
 		settled    queuebox.Settled
 		committing bool
@@ -149,6 +152,7 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 			// would report success in either case.
 			err = errors.New("mongotx: the callback committed or aborted the transaction itself; instead, return nil to commit or an error to roll back")
 		}
+
 		for i := 0; err == nil && i < len(followUps); i++ {
 			_, err = Enqueue(ctx, db, followUps[i].Queue, followUps[i].NewMessage, WithTracer(claim.Client().Tracer()))
 		}

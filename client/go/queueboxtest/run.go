@@ -128,6 +128,7 @@ func run[T any](ctx context.Context, q *queuebox.Queue[T], m queuebox.Message, m
 	ctx = faketx.With(ctx, enqueued)
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
+
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{HandlerTimeout: queuebox.NoTimeout})
 	worker.Use(func(next queuebox.Handler) queuebox.Handler {
 		return func(_ context.Context, h *queuebox.Handle) error {
@@ -139,6 +140,7 @@ func run[T any](ctx context.Context, q *queuebox.Queue[T], m queuebox.Message, m
 	worker.Use(middleware...)
 	// A plain queue has no task to match and no settings to declare.
 	register(queuebox.NewQueue[T](client, q.Name()).WithCodec(q.Codec()), worker)
+
 	err := worker.Run(running)
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -62,6 +62,7 @@ func (w *AdvisoryWorker[W]) backOff(key string, locked bool) error {
 		delete(w.delays, key)
 		return nil
 	}
+
 	if w.delays == nil || len(w.delays) >= maxBusyKeys {
 		w.delays = map[string]time.Duration{}
 	}
@@ -85,9 +86,11 @@ func (w *AdvisoryWorker[W]) Run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("queuebox: start advisory-lock worker: %w", err)
 	}
+
 	if w.Key == nil {
 		w.Key = func(m *queuebox.Message) string { return m.ID }
 	}
+
 	worker := queuebox.NewWorker(w.Client, w.Config)
 	queue := queuebox.NewQueue[[]byte](w.Client, w.Config.Queue).WithCodec(queuebox.RawCodec{})
 	handle := func(ctx context.Context, job *queuebox.Job[[]byte]) error {
@@ -105,6 +108,7 @@ func (w *AdvisoryWorker[W]) checkSessions(ctx context.Context) error {
 	if err := w.check(w.sql.Lock); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Minute) // a pooler may wait for a session forever
 	defer cancel()
 	a, err := w.Connect(ctx)
@@ -117,6 +121,7 @@ func (w *AdvisoryWorker[W]) checkSessions(ctx context.Context) error {
 		return err
 	}
 	defer b.Close(true)
+
 	// A lock must stay with a and exclude b. A pooler that shares sessions either gives b the session
 	// that a just used, or gives a another one. Its other clients can hide both, so try repeatedly.
 	key := []byte(rand.Text())
@@ -130,6 +135,7 @@ func (w *AdvisoryWorker[W]) checkSessions(ctx context.Context) error {
 		}
 		return ok
 	}
+
 	for range 3 {
 		private = private && run(a, w.sql.Lock, 1) && run(a, w.sql.Lock, 1) && !run(b, w.sql.Lock, 1) &&
 			run(a, w.sql.Unlock, -1) && run(a, w.sql.Unlock, -1)
@@ -141,6 +147,7 @@ func (w *AdvisoryWorker[W]) checkSessions(ctx context.Context) error {
 		return fmt.Errorf("%w: a test lock did not stay with its connection; connect directly or through a pooler in session mode",
 			cmp.Or(err, queuebox.ErrInvalidArgument))
 	}
+
 	var none W
 	return w.checkTimeouts(ctx, a.DB(none), "'idle_session_timeout', 'wait_timeout'", 2*pingInterval, "the time between pings")
 }
@@ -152,10 +159,12 @@ func (w *AdvisoryWorker[W]) lockInProcess(ctx context.Context, h *queuebox.Handl
 		return err
 	}
 	defer processKeys.Delete(key)
+
 	work, err := w.Handler(ctx, h)
 	if err != nil {
 		return err
 	}
+
 	ctx = completionContext(ctx, h)
 	s, err := w.Connect(ctx)
 	if err != nil {
@@ -172,6 +181,7 @@ func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Hand
 	if err != nil {
 		return w.postpone(ctx, err)
 	}
+
 	locked, err := s.Bool(ctx, w.sql.Lock, key)
 	if err != nil {
 		s.Close(true) // the statement may have taken the lock
@@ -182,6 +192,7 @@ func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Hand
 		return err
 	}
 	defer w.unlock(ctx, s, key)
+
 	if err := h.Confirm(ctx); err != nil { // the wait for a connection may have been long
 		return err
 	}
@@ -193,6 +204,7 @@ func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Hand
 	if err != nil {
 		return err
 	}
+
 	// Commit on the connection that holds the lock. If that session has ended and lost the lock,
 	// the commit fails too.
 	_, err = Settle(completionContext(ctx, h), s.DB(work), w.schema, h, Complete())
@@ -213,6 +225,7 @@ func (w *AdvisoryWorker[W]) postpone(ctx context.Context, err error) error {
 func watch(ctx context.Context, ping, handler func(context.Context) error) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	// Pings ignore the cancellation of ctx. Cancelling a ping would close the connection, which
 	// would release the lock while the handler is still running.
 	detached := context.WithoutCancel(ctx)
@@ -229,6 +242,7 @@ func watch(ctx context.Context, ping, handler func(context.Context) error) (err 
 			release()
 		}
 	})
+
 	defer func() {
 		stop()
 		pings.Wait()

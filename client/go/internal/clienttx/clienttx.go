@@ -106,6 +106,7 @@ func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
 				return out, nil
 			}
 		}
+
 		if _, unknown := compat.AsType[*unknownError](err); unknown {
 			r.commitErr = err
 		}
@@ -139,21 +140,25 @@ func (r *run) once(ctx context.Context) (row *Row, err error) {
 			rollback(ctx, tx) // this also runs if the callback panics
 		}
 	}()
+
 	row, err = r.schema.mark(ctx, tx, r.claim, r.mark)
 	if err != nil || row == nil {
 		return nil, err
 	}
+
 	if tx.HasWork() {
 		if err := r.schema.guard(ctx, tx, func() error { return tx.Work(ctx) }); err != nil {
 			return nil, err
 		}
 	}
+
 	for i := range r.followUps {
 		f := &r.followUps[i]
 		if _, err := queuebox.EnqueueTx(ctx, Outbox{r.schema, each(tx)}, r.s.Client().Tracer(), f.Queue, f.NewMessage); err != nil {
 			return nil, err
 		}
 	}
+
 	err = tx.Commit(ctx)
 	done = err == nil
 	if err != nil && !r.db.RolledBack(err) {

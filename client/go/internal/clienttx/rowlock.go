@@ -139,6 +139,7 @@ func (w *Worker) checkTimeouts(ctx context.Context, db DB, names string, needed 
 		unit = time.Millisecond
 	}
 	query = fmt.Sprintf(query, names, int64(needed/unit))
+
 	name := ""
 	var value int64
 	found, err := transact(ctx, db, func(tx Tx) (bool, error) { return tx.Scan(ctx, query, nil, &name, &value) })
@@ -157,6 +158,7 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 	if err == nil {
 		err = w.check(w.sql.Take)
 	}
+
 	if err == nil {
 		needed := w.Config.HandlerTimeout
 		what := "WorkerConfig.HandlerTimeout"
@@ -167,6 +169,7 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 		err = w.checkTimeouts(ctx, database(nil), "'idle_in_transaction_session_timeout', 'transaction_timeout', 'wait_timeout', "+
 			"'idle_transaction_timeout', 'idle_write_transaction_timeout'", needed, what)
 	}
+
 	if err == nil {
 		// Fail early if the queue is missing or has a concurrency or rate limit, or if the database
 		// user lacks a privilege. With a lease of 0, the claim statement makes these checks but
@@ -176,6 +179,7 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 			err = fmt.Errorf("%w: %q", queuebox.ErrQueueNotFound, w.Config.Queue)
 		}
 	}
+
 	if err != nil {
 		return fmt.Errorf("queuebox: start row-lock worker: %w", err)
 	}
@@ -183,6 +187,7 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 	w.stuck = stuck.NewDetector(w.Config.Concurrency, w.Config.StopTimeout, w.Config.Logger.With("queue", w.Config.Queue))
 	running, interrupt := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer interrupt(queuebox.ErrStopped)
+
 	var handlers sync.WaitGroup
 	for range w.Config.Concurrency {
 		compat.Go(&handlers, func() {
@@ -202,9 +207,11 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 			}
 		})
 	}
+
 	<-ctx.Done()
 	grace := time.AfterFunc(w.Config.StopTimeout/10*8, func() { interrupt(queuebox.ErrStopped) })
 	defer grace.Stop()
+
 	stopped := make(chan struct{})
 	go func() {
 		handlers.Wait()
@@ -228,6 +235,7 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 		return false, err
 	}
 	defer rollback(ctx, tx) // does nothing after a commit
+
 	token, lease, err := w.take(ctx, tx, m, lease)
 	if err != nil {
 		return false, err
@@ -235,6 +243,7 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	if token == "" {
 		return false, nil
 	}
+
 	key := attemptKey{m.ID, m.Task(), m.Attempt, m.AvailableTime.UnixMilli()} // the handler may modify m
 	ping, err := w.pingFor(ctx, database(m), tx)
 	if err != nil {
@@ -243,23 +252,28 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	if err := tx.Exec(ctx, "SAVEPOINT queuebox_handler"); err != nil {
 		return false, err
 	}
+
 	if failure := cmp.Or(w.checkTask(m.Task()), w.aborted.failure(key)); failure != nil {
 		err := w.commit(ctx, tx, key, token, decision.For(failure))
 		return err == nil, err
 	}
+
 	// The handler must time out before the lease expires. The lease may be shorter than requested,
 	// because the database caps it at the queue's max_attempt_duration_ms (R8).
 	s := w.handle(ctx, tx, key.id, ping, min(w.Config.HandlerTimeout, lease-min(lease/10, leaseMargin)))
 	if ctx.Err() != nil {
 		return true, context.Cause(ctx) // the rollback undoes the claim, so the attempt does not count
 	}
+
 	if err = w.commit(ctx, tx, key, token, s); err == nil {
 		return true, nil
 	}
+
 	if w.schema.Dialect == MySQL {
 		rollback(ctx, tx)
 		w.rejectCommitted(ctx, database(m), claim{w.Config.Queue, key.id, token})
 	}
+
 	// After maxAborts failures, the worker passes the error stored here to decision.For.
 	// Store a plain error that wraps nothing, so that the outcome is always a retry.
 	text := "the transaction failed: " + err.Error()
@@ -289,6 +303,7 @@ func (w *Worker) pingFor(ctx context.Context, db DB, tx Tx) (func(context.Contex
 		identify = "SELECT pg_current_xact_id()::text"
 		find = "SELECT 1 WHERE pg_xact_status($1::text::xid8) = 'in progress'"
 	}
+
 	var id string
 	_, err := tx.Scan(ctx, identify, nil, &id)
 	return func(ctx context.Context) error {
@@ -327,10 +342,12 @@ func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string
 			logger = logger.With("task", key.task)
 		}
 		logger.WarnContext(ctx, "handler failed", "queue", w.Config.Queue, "message_id", id, "attempt", key.attempt, "error", s.Text)
+
 		mark = Retry(s)
 		if s.Action == decision.DeadLetter {
 			mark = DeadLetter(s.Code, s.Text)
 		}
+
 		if err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT queuebox_handler"); err != nil {
 			return err
 		}
@@ -338,6 +355,7 @@ func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string
 			return err
 		}
 	}
+
 	row, err := w.schema.mark(ctx, tx, claim{w.Config.Queue, id, token}, mark)
 	if err != nil {
 		return err
@@ -369,6 +387,7 @@ func (w *Worker) take(ctx context.Context, tx Tx, m *queuebox.Message, lease tim
 	if !found {
 		return "", 0, err
 	}
+
 	// Ignore decoding errors. The server stores valid JSON in both columns, so decoding fails only
 	// if a column is NULL, and the map then stays nil.
 	_ = json.Unmarshal(attributes, &m.Attributes)
@@ -385,6 +404,7 @@ func (w *Worker) handle(ctx context.Context, tx Tx, id string, ping func(context
 			s = decision.For(fmt.Errorf("panic: %v", v))
 		}
 	}()
+
 	limited, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("%w after %v", queuebox.ErrHandlerTimeout, timeout))
 	defer cancel()
 	work := func(ctx context.Context) error {
@@ -394,6 +414,7 @@ func (w *Worker) handle(ctx context.Context, tx Tx, id string, ping func(context
 		defer stop()
 		return tx.Work(ctx)
 	}
+
 	err := w.schema.guard(ctx, tx, func() error { return watch(limited, ping, work) })
 	if cause := context.Cause(limited); errors.Is(cause, queuebox.ErrHandlerTimeout) {
 		err = cause
@@ -401,6 +422,7 @@ func (w *Worker) handle(ctx context.Context, tx Tx, id string, ping func(context
 	if err == nil {
 		err = tx.Exec(ctx, releaseSavepoint)
 	}
+
 	s = decision.For(err)
 	if s.Action == decision.Release {
 		// There is no SQL statement that releases a claim, so treat Snooze as a retry.

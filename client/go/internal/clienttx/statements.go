@@ -99,9 +99,11 @@ func (s Schema) enqueue(queue string, m *queuebox.NewMessage) Statement {
 	if payload == nil {
 		payload = []byte{} // drivers send a nil slice as NULL
 	}
+
 	if s.Dialect == MySQL {
 		return Statement{s.call("enqueue") + "(?, ?, ?, @queuebox_reference)", []any{queue, payload, s.mysqlOptions(m)}}
 	}
+
 	args := []any{
 		queue, payload, m.ContentType, jsonObject(m.Attributes), jsonObject(m.Metadata), m.IdempotencyKey, m.OrderingKey,
 		int64(m.Priority), milliseconds(m.Delay), s.instant(m.AvailableTime), orNull(m.MaxAttempts), s.instant(m.ExpireTime),
@@ -113,6 +115,7 @@ func (s Schema) enqueue(queue string, m *queuebox.NewMessage) Statement {
 			priority => $8::bigint, delay_ms => $9::bigint, available_time => $10::timestamptz, max_attempts => $11::bigint,
 			expire_time => $12::timestamptz, group_key => $13::text, options => $14::text::jsonb)`, append(args, postgresOptions(m))}
 	}
+
 	f := flowOf(m)
 	args = append(args, f.BatchKey, f.BatchQueue, f.AfterBatch, f.RequireSuccess, f.ReplacePending, f.MaxDelay, f.GroupInherited, f.BatchInherited)
 	if s.Dialect == SQLServer {
@@ -209,6 +212,7 @@ func (s Schema) settle(c claim, m Mark) Statement {
 		return Statement{s.call("settle") + ` @queue = @p1, @action = @p2, @message_id = @p3, @claim_token = @p4,
 			@delay_ms = @p5, @reason_code = @p6, @error = @p7, @result = @p8`, all}
 	}
+
 	var args []any
 	var postgres, sqlite string
 	switch m.action {
@@ -225,6 +229,7 @@ func (s Schema) settle(c claim, m Mark) Statement {
 		postgres = "$4::text, $5::text"
 		sqlite = "reason_code, error) VALUES (?, ?, ?, ?, ?)"
 	}
+
 	args = append([]any{c.queue, c.id, c.token}, args...)
 	if s.Dialect == Postgres {
 		return Statement{s.call(m.action) + "($1::text, $2::text, $3::text, " + postgres + ")", args}

@@ -58,6 +58,7 @@ func encodable(v reflect.Value, path string, open map[uintptr]bool) (err error) 
 	if !v.IsValid() || marshals(v.Type()) || (v.CanAddr() && marshals(v.Addr().Type())) {
 		return nil
 	}
+
 	if k := v.Kind(); k == reflect.Pointer || k == reflect.Map || k == reflect.Slice {
 		if open[v.Pointer()] {
 			return nil // encoding/json reports cycles
@@ -65,6 +66,7 @@ func encodable(v reflect.Value, path string, open map[uintptr]bool) (err error) 
 		open[v.Pointer()] = true
 		defer delete(open, v.Pointer())
 	}
+
 	switch v.Kind() {
 	case reflect.Float32, reflect.Float64:
 		if math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0) {
