@@ -160,7 +160,8 @@ func (o *ClaimOptions) remaining(begin time.Time) time.Duration {
 
 // claimOnce sends a Claim RPC and retries it while the error is transient or the server is busy.
 // All retries use the same claim_id. If a response was lost, the server recognizes the ID and
-// returns the same messages instead of claiming more. The time is when the last try was sent.
+// returns the same messages instead of claiming more. claimOnce also returns the time at which it
+// sent the last request.
 func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o ClaimOptions, begin time.Time, worker *run) (*queueboxv1.ClaimResponse, time.Time, error) {
 	req.ClaimId = newUUID()
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}

@@ -15,15 +15,43 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
+// handleState is the stage that a claim has reached. A handle starts in the held state.
+//
+//	       beginSettle
+//	held --------------> settling
+//	  |  <--------------    |
+//	  |       resume        |
+//	  | end                 | end
+//	  +-----> finished <----+
+//
+// While a handle is held, its lease is renewed and it can be settled. It is finished without a
+// settlement if the claim is lost, the handle is abandoned or the client is closed.
+//
+// A settlement method or Detach moves it to settling, which stops renewal (K4). It returns to held
+// if nothing was committed and another settlement can be expected, as after a rejected request or a
+// rollback. Any other outcome, including an unknown one, finishes it. A finished handle cannot be
+// settled, and the cause of its context says why.
+//
+// Two times on the local clock decide when a held claim counts as lost. For a first lease:
+//
+//	request sent       response received       deadline            confirmBy
+//	-----+---------------------+-------------------+-------------------+------> time
+//	                           |   lease is valid  |     uncertain     |  lost
+//
+// The deadline is the earliest time at which the lease can expire. It counts from when the claim or
+// the latest successful renewal was requested, so the client gives up before the database does
+// (K2). After a long poll, it can pass before the message even arrives, although the lease is new.
+// The claim therefore also lasts until confirmBy, one lease after the message was received, which
+// leaves time to renew it. The expiry method returns the later of the two times.
+//
+// No work starts on an uncertain claim: confirm waits until enough time is left before the
+// deadline, and then clears confirmBy. From then on, a held claim is lost at its deadline. A
+// settlement is not retried after the expiry, but a request that was already sent is awaited.
 type handleState int
 
 const (
-	// In the held state, the lease is being renewed and the handle can be settled.
 	held handleState = iota
-	// In the settling state, a settlement is in progress and renewal has stopped (K4).
 	settling
-	// In the finished state, the handle is no longer renewed and cannot be settled, for example
-	// because the claim was already settled or was lost.
 	finished
 )
 
@@ -62,17 +90,19 @@ type Handle struct {
 	state handleState
 	// lease is the lease duration from which renewal intervals are computed.
 	lease time.Duration
-	// deadline is when the lease expires by the local clock. It counts from a time before the
-	// lease was granted, so that the client gives up the claim before the database does (K2).
-	deadline time.Time
-	// confirmBy is one lease after the message was received, or zero once confirm has succeeded.
-	// Until then, a deadline that has passed makes the claim uncertain but not lost.
+	// deadline is the earliest time at which the lease can expire. confirmBy postpones the loss of a
+	// claim on which work has not started, and is zero afterward. handleState explains both.
+	deadline  time.Time
 	confirmBy time.Time
 	// mustRenew makes confirm wait for the first renewal, without which ReleaseOnClose would not
 	// apply to the claim (T3).
 	mustRenew bool
-	// stream is the stream that took the latest renewal, or nil. See sentOn for resubscribe.
-	stream      *heartbeatStream
+	// stream is the Heartbeat stream that took the latest renewal, or nil if none did. The server
+	// reports a cancellation or a lost claim on that stream.
+	stream *heartbeatStream
+	// resubscribe limits the wait for the next renewal if the latest one left the claim without an
+	// open stream. It doubles with each such renewal, from subscribeDelay up to the lease duration,
+	// and is zero after a renewal on an open stream.
 	resubscribe time.Duration
 	// renewed, if not nil, is notified of each successful renewal.
 	renewed chan struct{}

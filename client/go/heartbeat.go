@@ -61,7 +61,7 @@ func (b *heartbeat) renew(ctx context.Context, req *queueboxv1.BatchRenewRequest
 		case results := <-x.results:
 			return results, used, nil
 		case <-ctx.Done():
-			if !b.releaseOnClose { // otherwise this would end the leases
+			if !b.releaseOnClose { // with ReleaseOnClose, closing the stream would end the leases
 				s.cancel()
 			}
 			return nil, used, ctx.Err()

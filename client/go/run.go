@@ -129,7 +129,9 @@ type runningKey struct{ queue, id string }
 // startJobs handles and settles each message of one claim on a goroutine of its own. If ctx is done,
 // no handler runs.
 func (r *run) startJobs(ctx context.Context, handles []*Handle) {
-	// A suspect can kill the process at once, so it waits until the refused ones are released (K19).
+	// A suspect is a message that may have crashed a worker. The client limits how many run at
+	// once, and releases the others. An admitted suspect waits for those releases, because it can
+	// kill the process as soon as it starts (K19). The first Add makes it wait for the whole loop.
 	var releases sync.WaitGroup
 	releases.Add(1)
 	defer releases.Done()
@@ -189,7 +191,7 @@ type job struct {
 	ctx    context.Context //nolint:containedctx // spans the job's lifetime, not one call
 	cancel context.CancelCauseFunc
 	watch  *stuck.Watch
-	// place is set if the message is a suspect that may run.
+	// place is set if the message may have crashed a worker and has been admitted to run (K19).
 	place *isolation.Place
 	// turn is set if the job had to wait for a slot, and is closed when it gets one.
 	turn     chan struct{}

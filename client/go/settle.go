@@ -299,7 +299,8 @@ func (h *Handle) resume() {
 	h.renewer.mu.Unlock()
 
 	if onResume != nil {
-		onResume() // first, so that a claim that it gives up is not renewed once more
+		// The callback may give up the claim. It runs before add, so that such a claim is not renewed.
+		onResume()
 	}
 	h.renewer.add(h)
 }

@@ -14,7 +14,7 @@ import (
 // minHealthyAge is how long a failed claim must have waited to count as accepted by the server.
 const minHealthyAge = 5 * time.Second
 
-// maxGatherTime limits how long a free slot waits for others; see gatherTime.
+// maxGatherTime limits how long a claim is delayed so that more slots can become free.
 const maxGatherTime = 5 * time.Millisecond
 
 // poll repeatedly claims as many messages as there is room for, and starts their jobs. It
@@ -22,11 +22,11 @@ const maxGatherTime = 5 * time.Millisecond
 func (r *run) poll(ctx context.Context) error {
 	pause := retryBackoff{base: 100 * time.Millisecond, limit: 5 * time.Second}
 	var rejected rejections
-	var claimTime time.Duration // of the latest claim, if it filled its slots
-	expected := 0               // the free slots once the handlers of that claim have returned
+	var claimTime time.Duration // how long the latest claim took, or 0 if it left slots unfilled
+	expected := 0               // how many slots will be free once the handlers of that claim return
 	for {
 		free, prefetching := r.awaitRoom(ctx, expected, r.gatherTime(claimTime))
-		if ctx.Err() != nil { // also if it ended while the slots were gathered
+		if ctx.Err() != nil { // awaitRoom can report room even though ctx is done
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 

@@ -140,9 +140,12 @@ func (w *AdvisoryWorker[W]) checkSessions(ctx context.Context) error {
 		private = private && run(a, w.sql.Lock, 1) && run(a, w.sql.Lock, 1) && !run(b, w.sql.Lock, 1) &&
 			run(a, w.sql.Unlock, -1) && run(a, w.sql.Unlock, -1)
 	}
-	for try := 0; held > 0 && try < 100; try++ { // until the pooler picks the session with the lock
+
+	// Release any test lock that is left. Behind a pooler, only some tries reach its session.
+	for try := 0; held > 0 && try < 100; try++ {
 		run(a, w.sql.Unlock, -1)
 	}
+
 	if err != nil || !private {
 		return fmt.Errorf("%w: a test lock did not stay with its connection; connect directly or through a pooler in session mode",
 			cmp.Or(err, queuebox.ErrInvalidArgument))

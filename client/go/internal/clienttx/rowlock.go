@@ -175,11 +175,10 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 		// user lacks a privilege. With a lease of 0, the claim statement makes these checks but
 		// claims nothing.
 		_, err = w.takeAndHandle(ctx, database, 0)
-		if err != nil && strings.Contains(err.Error(), "queue_not_found") { // take has no code for it
+		if err != nil && strings.Contains(err.Error(), "queue_not_found") { // the statement has no error code for this
 			err = fmt.Errorf("%w: %q", queuebox.ErrQueueNotFound, w.Config.Queue)
 		}
 	}
-
 	if err != nil {
 		return fmt.Errorf("queuebox: start row-lock worker: %w", err)
 	}
@@ -195,7 +194,8 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 				again, err := w.takeAndHandle(running, database, min(w.Config.HandlerTimeout, maxLease)+leaseMargin)
 				delay := pollInterval
 				if err != nil && running.Err() == nil {
-					// Unless it concerns a message, every goroutine meets the same error in an outage.
+					// Log every error that concerns a message. Throttle the others, because in an outage
+					// every goroutine meets the same one.
 					if again || w.warnings.Allow("take") {
 						w.Config.Logger.ErrorContext(ctx, "row-lock transaction failed; retrying", "queue", w.Config.Queue, "error", err)
 					}
