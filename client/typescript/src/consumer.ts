@@ -204,7 +204,8 @@ export class Consumer {
     const key = `${handle.info.id} ${handle.info.queue}`;
     const name = handle.info.attributes[taskAttribute] || undefined;
     const route = this.#routes.get(name) ?? (name ? this.#routes.get(anyTask) : undefined);
-    if (!(await handle.ready()) || stopping.aborted || !handle.takeTurn()) {
+    const mayStart = (await handle.ready()) && !stopping.aborted && handle.takeTurn();
+    if (!mayStart) {
       await this.#skip(handle);
     } else if (!route) {
       // During a deployment, another worker may know the task.

@@ -140,8 +140,11 @@ class Consumer:
         if job not in self._running:
             return
         self._stuck_jobs.add(job)
+        if self.stuck:
+            return
         # An `async def` handler that blocks its event loop also takes the other slots.
-        if self.stuck or (len(self._stuck_jobs) < self._concurrency and loop_ran()):
+        has_usable_slot = len(self._stuck_jobs) < self._concurrency and loop_ran()
+        if has_usable_slot:
             return
         ids = ", ".join(sorted(j.id for j in self._stuck_jobs))
         self.stuck = unusable(
@@ -318,9 +321,8 @@ class Consumer:
             claim.cancellation._observer = None
             self._core.running.discard((claim.queue, claim.id))
             # Decoding or middleware can fail before the claim counts as started.
-            ran = claim.started or not (
-                claim.cancellation.cause or outcome.action is Action.RELEASE
-            )
+            called_off = claim.cancellation.cause or outcome.action is Action.RELEASE
+            ran = claim.started or not called_off
             self._core.isolation.leave(claim, returned=ran)
             if ran:
                 self._prefetch.record_return()
@@ -362,7 +364,8 @@ class Consumer:
         self._refused.discard(claim)
         self._changed.set()
         error_type = outcome.error_type
-        if error and not (claim.detached and error.reason is ErrorReason.CLAIM_SETTLED):
+        committed = error and claim.detached and error.reason is ErrorReason.CLAIM_SETTLED
+        if error and not committed:
             error_type = error.reason or error.code
             if claim.state == "held" and outcome.action is Action.COMPLETE:
                 self._settle(claim, _after_refusal(claim, outcome, error))

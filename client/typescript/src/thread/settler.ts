@@ -74,7 +74,8 @@ export class Settler {
         for (const request of settlement.followUps)
           bytes += toBinary(EnqueueRequestSchema, request).length;
       }
-      return i > 0 && (i === maxCount || followUps > maxCount || bytes > maxBytes);
+      const overLimit = i === maxCount || followUps > maxCount || bytes > maxBytes;
+      return i > 0 && overLimit;
     });
     return this.#pending.splice(0, end < 0 ? maxCount : end);
   }

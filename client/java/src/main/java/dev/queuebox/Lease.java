@@ -244,9 +244,8 @@ final class Lease {
     return settle(settlement)
         .exceptionallyCompose(
             error -> {
-              if (!(error instanceof QueueBoxException e && e.noRoom())
-                  || retries == ROOM_RETRIES
-                  || !held()) {
+              boolean noRoom = error instanceof QueueBoxException e && e.noRoom();
+              if (!noRoom || retries == ROOM_RETRIES || !held()) {
                 return CompletableFuture.failedFuture(error);
               }
               if (retries == 0) {

@@ -57,9 +57,8 @@ record Route<T, R>(
       return new Result(completion(job, result), null);
     } catch (Throwable failure) {
       Settlement settlement = Settlement.forFailure(failure);
-      if (lease.signal.cause() == CancelCause.SHUTDOWN
-          && settlement instanceof Settlement.Retry retry
-          && retry.delayMs() == null) {
+      boolean plainRetry = settlement instanceof Settlement.Retry retry && retry.delayMs() == null;
+      if (lease.signal.cause() == CancelCause.SHUTDOWN && plainRetry) {
         settlement = new Settlement.Release(0);
       }
       return new Result(settlement, failure);
@@ -71,7 +70,9 @@ record Route<T, R>(
 
   /** A result that cannot be encoded must not repeat the work, unless it is the work itself. */
   private Settlement completion(Job<T> job, R result) {
-    if (result instanceof Collection<?> items ? any(items, Route::hasNotRun) : hasNotRun(result)) {
+    boolean notRun =
+        result instanceof Collection<?> items ? any(items, Route::hasNotRun) : hasNotRun(result);
+    if (notRun) {
       throw unfinished(result, null);
     }
     try {
