@@ -53,6 +53,7 @@ def main() -> None:
             "X-GitHub-Delivery": job.idempotency_key,
             "X-GitHub-Event": event,
         }
+
         try:
             name = f"{event} {repository_of(job)}"
             request = urllib.request.Request(options.downstream, job.data, headers)
@@ -60,6 +61,7 @@ def main() -> None:
         except Exception as error:
             print(f"failed {event}, attempt {job.attempt}: {error}", flush=True)
             raise
+
         completed[name] += 1
         print(f"completed {job.id}, {name}, attempt {job.attempt}", flush=True)
 

@@ -183,12 +183,14 @@ export function fromTypeOrm(
 ): Database {
   expect(typeof source?.query === "function", "a DataSource, an EntityManager or a QueryRunner");
   const runner = "isTransactionActive" in source ? source : source.queryRunner;
+
   const run = async (sql: string, values: SqlValue[]) => {
     // TypeORM numbers SQL Server's parameters from 0.
     const text = sql.replace(/@p(\d+)/g, (_, n: string) => `@${Number(n) - 1}`);
     const result = await (runner ?? source).query(text, values);
     return dialect === "mysql" ? firstResultSet(result) : ((result ?? []) as unknown[]);
   };
+
   if (!runner) return { dialect, kind: "pool", run };
   return {
     dialect,

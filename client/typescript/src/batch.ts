@@ -53,6 +53,7 @@ export function startMessages(
     delete options.requireSuccess;
     return [{ ...callback, options }];
   }
+
   // The hash keeps the keys short, and apart from those of a batch with another home.
   const prefix = createHash("sha256").update(`${callback.queue}\0${key}`).digest("hex");
   const messages = Array.from(members, (member, i) => {
@@ -70,6 +71,7 @@ export function startMessages(
     checkCombination(message.queue, options, `members[${i}].`);
     return { ...message, options };
   });
+
   return [...messages, callback];
 }
 

@@ -49,11 +49,13 @@ export async function claim<Data, Result>(
     waitMs: v.milliseconds(0, Infinity),
     signal: v.signal,
   });
+
   const { maxMessages = 1, leaseMs = 0, waitMs = 0, signal } = options;
   const handles = await thread.claim(
     { queue: queue.queueName, maxMessages, leaseMs, waitMs, timeoutMs: Infinity },
     signal,
   );
+
   const claims = new Map<Handle, Claim<Data, Result>>();
   for (const handle of handles) {
     try {
@@ -64,9 +66,11 @@ export async function claim<Data, Result>(
       await handle.finish(decodeFailure(error));
     }
   }
+
   for (let uncertain; (uncertain = handles.filter((handle) => handle.uncertain)).length > 0;) {
     await Promise.all(uncertain.map((handle) => handle.confirm()));
   }
+
   const held = handles.filter((handle) => handle.held);
   for (const handle of held) handle.post({ type: "started", timeoutMs: Infinity });
   return held.map((handle) => claims.get(handle)!);
@@ -77,6 +81,7 @@ function toClaim<Data>(handle: Handle, data: Data, state: JobState): Claim<Data>
     v.checkOptions(options, { delayMs: v.milliseconds(0) });
     return options.delayMs;
   };
+
   const methods: Omit<Claim, keyof Job> = {
     complete: async (result) => handle.settle(await state.completion(result, "throw")),
     retry: async (error, options) =>

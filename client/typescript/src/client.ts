@@ -56,6 +56,7 @@ export class Client {
       tracer: v.having("a Tracer from @queuebox/client/otel", ...Object.keys(noTracer)),
       sqlSchema: v.identifier,
     });
+
     const config = resolveConfig(options);
     this.address = config.servers.map((server) => server.address).join(",");
     this.timeoutMs = config.timeoutMs;
@@ -64,6 +65,7 @@ export class Client {
     this.tracer = options.tracer ?? noTracer;
     this.sqlSchema = options.sqlSchema;
     this.log = logTo(options.logger);
+
     this.connection = new Connection(
       config,
       typeof options.token === "function" ? options.token : () => "",
@@ -102,12 +104,14 @@ export class Client {
   ): Promise<{ messageId: string; duplicate: boolean }[]> {
     const { recorder } = this;
     if (recorder) return messages.map((m) => ({ messageId: recorder(m), duplicate: false }));
+
     for (const message of messages) message.declare();
     const requests = messages.map((message) => toRequest(message, this.tracer));
     if (this.#generateKeys)
       for (const request of requests) request.idempotencyKey ||= generateKey("auto");
     const options = { idempotent: requests.every((request) => request.idempotencyKey), signal };
     const { enqueue, batchEnqueue } = ProducerService.method;
+
     const responses = batch
       ? (await this.connection.call(batchEnqueue, () => ({ requests }), options)).responses
       : [await this.connection.call(enqueue, () => requests[0]!, options)];

@@ -116,6 +116,7 @@ export function resolveConfig(options: ClientOptions, env = process.env): Config
       `is required with ${source(given)}`,
     );
   }
+
   const tlsFiles = (["ca", "cert", "key"] as const)
     .map((kind) => ({ kind, source: source(`${kind}File`), path: get(`${kind}File`) }))
     .filter(({ path }) => path);
@@ -124,6 +125,7 @@ export function resolveConfig(options: ClientOptions, env = process.env): Config
   const insecure = flag("insecure");
   if (secure && insecure)
     throw v.invalid(source("insecure"), `cannot be combined with ${source(secure)}`);
+
   const servers = (get("address") || "127.0.0.1").split(",").map((entry) => {
     const { address, loopback } = parseAddress(source("address"), entry.trim());
     const implicitTls = !(secure || loopback || insecure);

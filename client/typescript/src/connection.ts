@@ -66,6 +66,7 @@ export class Connection {
     let cause: Status | undefined;
     for (let failures = 0; ; failures++) {
       signal?.throwIfAborted();
+
       let status: Status;
       try {
         const limit = Math.min(budget.remainingMs(), maxPollMs + this.config.timeoutMs);
@@ -74,6 +75,7 @@ export class Connection {
         signal?.throwIfAborted();
         status = statusOf(error);
       }
+
       outcomeUnknown ||= status.outcomeUnknown ?? false;
       // A call without a deadline also outlasts internal server errors.
       let retry = isTemporary(status) || (timeoutMs === Infinity && status.outcomeUnknown);
@@ -81,14 +83,17 @@ export class Connection {
         credentialDeadline ??= performance.now() + credentialGraceMs;
         retry = performance.now() < credentialDeadline;
       }
+
       // The timeout of an unsent retry must not hide why the earlier tries failed. A timer can fire
       // up to a millisecond early.
       const timedOut = status.code === "UNAVAILABLE" && budget.remainingMs() <= 1;
       if (!cause || outcomeUnknown || !timedOut) cause = status;
+
       const delay = Math.max(backoff(failures), status.retryDelayMs ?? 0);
       if (!retry || (outcomeUnknown && !idempotent) || delay >= budget.remainingMs()) {
         throw this.#describe(method.name, { ...cause, outcomeUnknown });
       }
+
       onRetry?.(status);
       await sleep(delay, signal);
     }
@@ -116,6 +121,7 @@ export class Connection {
   ): Promise<T> {
     const deadline = performance.now() + timeoutMs;
     const remaining = () => Math.max(Math.ceil(deadline - performance.now()), 1);
+
     try {
       if (this.config.tokenFile) this.config.token = readToken(this.config.tokenFile);
     } catch {
@@ -129,6 +135,7 @@ export class Connection {
     this.#sessions.add(session);
     session.calls++;
     let sent = false;
+
     try {
       // Connecting separately shows whether a failed request can have reached the server.
       await session.connect(remaining(), signal);

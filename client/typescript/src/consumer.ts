@@ -103,15 +103,18 @@ export class Consumer {
       const which = task.taskName ? ` for task "${task.taskName}"` : "";
       throw v.invalid("queue", `"${this.queue}" already has a handler${which}`);
     }
+
     for (const name of ["concurrency", "prefetch", "leaseMs"] as const) {
       const shared = (this.#options[name] ??= options[name]);
       if (shared === (options[name] ?? shared)) continue;
       throw v.invalid(name, `is already ${shared} for all tasks of queue "${this.queue}"`);
     }
+
     this.#settings ??= task.settings;
     if (task.settings && !isDeepStrictEqual(task.settings, this.#settings)) {
       throw v.invalid("settings", `differ from those of another task of queue "${this.queue}"`);
     }
+
     const { timeoutMs = 30 * 60_000 } = options;
     this.#routes.set(task.taskName, { task, handler, timeoutMs });
   }
@@ -138,12 +141,13 @@ export class Consumer {
       this.problem = problem;
       this.answered ||= !problem;
     };
+
     this.#prefetch = new Prefetch(this.concurrency, prefetch, isolation);
     const room = () =>
       this.#prefetch!.room(this.handles.size - this.#settling.size, this.#settling.size);
 
     this.#startWaiting = () => {
-      // After a stop, #occupySlot releases them all.
+      // After a stop, every waiting message goes to #occupySlot, which releases it.
       const free = signal.aborted ? Infinity : this.concurrency - this.#busy.size;
       const next = this.#waiting.splice(0, free);
       if (next.length === 0) return;
@@ -204,6 +208,7 @@ export class Consumer {
     const key = `${handle.info.id} ${handle.info.queue}`;
     const name = handle.info.attributes[taskAttribute] || undefined;
     const route = this.#routes.get(name) ?? (name ? this.#routes.get(anyTask) : undefined);
+
     const mayStart = (await handle.ready()) && !stopping.aborted && handle.takeTurn();
     if (!mayStart) {
       await this.#skip(handle);
@@ -226,6 +231,7 @@ export class Consumer {
         await handle.finish({ type: "retry", error: errorText(error) });
       }
     }
+
     this.#end(handle);
   }
 
@@ -251,11 +257,13 @@ export class Consumer {
   async #process(handle: Handle, key: string, { task, handler, timeoutMs }: Route): Promise<void> {
     const state = new JobState(task.results, handle, handle);
     handle.post({ type: "started", timeoutMs });
+
     let stuckTimer: NodeJS.Timeout | undefined;
     handle.onCancel = () => {
       stuckTimer = setTimeout(() => this.#markStuck(handle), this.stopTimeoutMs).unref();
     };
     if (handle.cause) handle.onCancel();
+
     if (isSuspect(handle)) isolation.warn(handle);
     running.add(key);
     this.running++;
@@ -266,12 +274,14 @@ export class Consumer {
       handle,
       state,
     );
+
     handle.onCancel = undefined;
     clearTimeout(stuckTimer);
     this.#stuck.delete(handle);
     this.running--;
     running.delete(key);
     isolation.leave(handle, true);
+
     this.#settling.add(handle);
     this.#prefetch?.recordReturn();
     this.#freeSlot(handle);
@@ -282,6 +292,7 @@ export class Consumer {
     } else if (kind === "failed" && !handle.cause) {
       handle.warn(`the handler failed: ${errorReport(thrown)}`, "error");
     }
+
     const interrupted = kind === "failed" && handle.cause === "shutdown";
     await handle.finish(interrupted ? { type: "release" } : action);
     if (kind !== "returned" && action.type !== "release") throw thrown;

@@ -297,6 +297,7 @@ function sqlServerComplete(
       size: payload.length,
     };
   });
+
   const each = (format: (name: string, type: string) => string) =>
     Object.entries(sqlServerTypes)
       .map(([name, type]) => format(name, type))
@@ -329,6 +330,7 @@ function sqlServerComplete(
       ${restart ? "IF @@TRANCOUNT > 0 ROLLBACK TRANSACTION; BEGIN TRANSACTION;" : ""}
       THROW;
     END CATCH`;
+
   const payloads = concat(followUps.map(({ payload }) => payload));
   return [sql, [...claim, result, payloads, JSON.stringify(elements)]];
 }

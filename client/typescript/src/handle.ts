@@ -40,6 +40,7 @@ const roomRetries = 30;
 function replacement(action: Completion | Failure, status: Status): Completion | Failure {
   const { message: error, reason = "", metadata } = status;
   if (action.type !== "complete" || !permanent.test(reason)) return { type: "retry", error };
+
   const { result, followUps } = action;
   // If gRPC refuses the whole request as too large, only another try shows which part was.
   if (result && reason === "PAYLOAD_TOO_LARGE" && !metadata?.field?.includes("follow_ups")) {
@@ -171,12 +172,14 @@ export class Handle {
     return tracer.settle(action.type, this.info, async () => {
       if (this.#committed) return "COMPLETED";
       this.checkHeld();
+
       if (action.type === "complete") for (const followUp of action.followUps) followUp.declare();
       this.post(
         action.type === "complete"
           ? { ...action, followUps: action.followUps.map((message) => toRequest(message, tracer)) }
           : action,
       );
+
       const result = await new Promise<SettleOutcome | Status>(
         (resolve) => (this.#onSettled = resolve),
       );
@@ -200,7 +203,7 @@ export class Handle {
     await this.ended;
   }
 
-  /** The error texts are not logged, because they can quote the values. */
+  /** Logs a result or follow-up that cannot be stored, without the error, which can quote it. */
   #reportLoss(action: Completion | Failure): void {
     if (action.type === "complete" && action.resultError) {
       this.warn("the result cannot be stored; completing the message with the reason as its error");
@@ -235,6 +238,7 @@ export class Handle {
       this.#startBy = event.startBy;
       return;
     }
+
     if (event.type === "saved") return this.#onSaved?.(event.error);
     if (event.type === "signal") {
       this.#closed ??= event.status;
@@ -242,11 +246,13 @@ export class Handle {
       this.cancel(event.cause);
       return;
     }
+
     // A settlement that raced with a timeout was discarded, so its caller gets the timeout's error.
     this.#onSettled?.(this.#closed ?? event.result);
     this.#onSettled = undefined;
     // The lease thread stops retrying a save when a settlement begins, even one that is rejected.
     if (event.type === "rejected") return this.#onSaved?.(alreadySettled);
+
     this.#committed = this.#transactional && event.result === "COMPLETED";
     this.#closed ??= typeof event.result === "string" ? alreadySettled : event.result;
     if (typeof event.result !== "string" && event.result.reason !== "CLAIM_SETTLED")

@@ -36,16 +36,19 @@ export async function execute<Data>(
   // On Node.js 20, AsyncLocalStorage.enterWith writes to the current resource. Until the first such
   // call, promises have none of their own, so after an `await` it would be one that all jobs share.
   const scope = new AsyncResource("QueueBoxJob");
+
   let job: Job<Data>;
   try {
     job = ActiveJob.create(info, await payloads.decode("payload", payload), state);
   } catch (thrown) {
     return { kind: "undecodable", action: decodeFailure(thrown), thrown };
   }
+
   // A schema can be asynchronous, and take any time.
   if (payloads.schema && (await state.handle?.ready()) === false) {
     return { kind: "requested", action: { type: "release" } };
   }
+
   const call = async (index: number): Promise<unknown> => {
     const layer = middleware[index];
     if (layer) return await runMiddleware(layer, job, () => call(index + 1));
@@ -60,6 +63,7 @@ export async function execute<Data>(
     }
     return value;
   };
+
   try {
     const value = await scope.runInAsyncScope(call, undefined, 0);
     return { kind: "returned", action: await state.completion(value, "drop") };

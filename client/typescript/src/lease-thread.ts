@@ -47,8 +47,10 @@ export class LeaseThread {
   ): Promise<Handle[]> {
     signal?.throwIfAborted();
     if (this.#failure) throw new QueueBoxError(this.#failure);
+
     this.#thread ??= this.#start();
     this.#thread.ref();
+
     const request = this.#nextRequest++;
     const abort = () => this.post({ type: "abort", request });
     signal?.addEventListener("abort", abort);
@@ -57,6 +59,7 @@ export class LeaseThread {
       this.#requests.set(request, { resolve, onHealth }),
     );
     signal?.removeEventListener("abort", abort);
+
     if (signal?.aborted && Array.isArray(result)) {
       await Promise.all(result.map((handle) => handle.finish({ type: "release" })));
     }
@@ -100,6 +103,7 @@ export class LeaseThread {
     this.#failure ??= failure;
     this.#port?.close();
     this.#port = undefined;
+
     for (const { resolve } of this.#requests.values()) resolve(failure);
     for (const handle of this.#handles.values()) {
       handle.receive({ type: "ended", result: { ...failure, outcomeUnknown: !handle.held } });
@@ -125,12 +129,14 @@ export class LeaseThread {
       workerData,
       transferList: [port],
     });
+
     thread.on("error", (error) => {
       void this.close({
         code: "INTERNAL",
         message: `the lease thread failed: ${errorReport(error)}`,
       });
     });
+
     this.#port = port1.on("message", (events: ThreadEvent[]) => this.#receive(events));
     this.#port.unref();
     if (this.config.token === undefined) setImmediate(() => void this.#refreshToken());
@@ -153,6 +159,7 @@ export class LeaseThread {
         if (event.type === "ended") this.#handles.delete(event.key);
       }
     }
+
     if (!this.#active) this.#thread?.unref();
   }
 

@@ -30,6 +30,7 @@ export function createTracer(provider: api.TracerProvider = api.trace.getTracerP
       ...options.attributes,
     };
     const span = tracer.startSpan(`${operation} ${queue}`, { ...options, attributes }, parent);
+
     try {
       return await api.context.with(api.trace.setSpan(parent, span), run);
     } catch (error) {

@@ -223,10 +223,12 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     v.check("options", options, v.object);
     const { signal, ...given }: EnqueueOptions & CallOptions = options;
     if (given.afterBatch) throw v.invalid("afterBatch", "is set by startBatch");
+
     const key = given.idempotencyKey || generateKey("batch");
     const last = this.prepare(data, { ...given, idempotencyKey: key, afterBatch: key });
     const messages = startMessages(key, members, last);
     for (const message of messages) await message.validate();
+
     const sent: Enqueued<Result>[] = [];
     const parts = [...split(messages)];
     try {
@@ -236,6 +238,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
       if (parts.length === 1 && !(error instanceof QueueBoxError)) throw error;
       throw startError(error, key, sent.length > 0);
     }
+
     const callback = sent.pop()!;
     return {
       key: sent.length > 0 ? key : "",
@@ -281,6 +284,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
         `waiting for a result in queue "${this.queueName}" failed; retrying`,
         message,
       );
+
     for (;;) {
       const call = { timeoutMs: remaining() + responseMarginMs, signal, onRetry };
       const { id, state, result, ...status } = await this.#wait(target, remaining, call);
@@ -292,6 +296,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
         const { deadReason, reasonCode, lastError, replacedBy } = status;
         throw new MessageFailedError(id, state, deadReason, reasonCode, lastError, replacedBy);
       }
+
       // If the message is deleted, its idempotency key can refer to a new message.
       target = id;
       // A draining server responds without waiting.
@@ -326,6 +331,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
       }),
       options,
     );
+
     const { result, deadReason, createTime, claimTime, finishTime } = response;
     return {
       id: response.messageId,

@@ -69,15 +69,18 @@ async function enqueue<Input>(
 ): Promise<Reference> {
   checkAdapter(db);
   v.check("queue", queue, v.queue);
+
   const { client } = queue;
   const message = queue.prepare(data, options);
   const verdict = message.validateNow();
   if (needsTransaction && db.kind === "pool") throw noTransaction();
+
   if (client.recorder) {
     await verdict;
     client.recorder(message);
     return { idempotencyKey: keyOf(message) };
   }
+
   // While a schema is at work, a connection can pass to another transaction.
   const guarded = needsTransaction || (verdict !== undefined && db.kind !== "pool");
   return client.tracer.send(queue.queueName, 1, async () => {
@@ -89,6 +92,7 @@ async function enqueue<Input>(
       if (verdict) await verdict;
       await run(db, statement);
     }
+
     message.declare();
     return { idempotencyKey: row.options.idempotency_key };
   });
@@ -116,6 +120,7 @@ export async function completeInTransaction(
   state?.beginTransaction();
   checkAdapter(tx);
   if (tx.kind === "pool") throw noTransaction();
+
   try {
     if (!state) throw v.invalid("job", "must be the object from a Worker or from queue.claim()");
     v.checkOptions(options, { result: v.anything });
@@ -125,6 +130,7 @@ export async function completeInTransaction(
       state.simulated = completion;
       return;
     }
+
     handle.thread.poll();
     handle.checkHeld();
     await handle.client.tracer.settle("complete", handle.info, () =>
@@ -134,10 +140,12 @@ export async function completeInTransaction(
     const { field, code, reason } = Object(error) as Record<string, unknown>;
     // The transaction has ended, or another statement has aborted it (25P02).
     if (field === "db" || code === "25P02") throw error;
+
     tx.refuseCommit?.();
     const lostInDatabase = reason === "CLAIM_LOST" && handle?.held;
     const restarted = lostInDatabase && tx.dialect !== "postgres" && !tx.rollback;
     if (!restarted) await abort(tx, handle?.client.sqlSchema);
+
     if (lostInDatabase) {
       handle.post({ type: "abandon" });
       await handle.ended;

@@ -113,6 +113,7 @@ export async function runHandler<Data, Result, Input>(
     signal: v.signal,
     middleware: v.array,
   });
+
   const {
     signal = new AbortController().signal,
     middleware = [],
@@ -143,12 +144,14 @@ export async function runHandler<Data, Result, Input>(
       ...options.attributes,
     },
   };
+
   const state = new JobState(queue.results, {
     signal,
     checkpoint: checkpoint === undefined ? new Uint8Array() : encodeCheckpoint(checkpoint),
   });
   let { action } = await execute(queue.payloads, handler, middleware, { info, payload }, state);
   if (action.type === "complete" && state.transactional) action = state.simulated ?? notCommitted;
+
   const { checkpoints } = state;
   const saved = {
     ...(checkpoints.checkpoint.length > 0 && { checkpoint: await checkpoints.load() }),
@@ -158,6 +161,7 @@ export async function runHandler<Data, Result, Input>(
     const { type, ...details } = action;
     return { outcome: type, followUps: [], ...details, ...saved };
   }
+
   const result = action.result?.length
     ? await queue.results.decode("result", action.result)
     : undefined;

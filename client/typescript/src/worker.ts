@@ -56,6 +56,7 @@ export class Worker {
       stopTimeoutMs: v.milliseconds(1, v.maxInt32),
       onFailure: v.callable,
     });
+
     this.#client = client;
     this.#onFailure = options.onFailure;
     this.#stopTimeoutMs = options.stopTimeoutMs ?? 30_000;
@@ -90,6 +91,7 @@ export class Worker {
       timeoutMs: v.milliseconds(1, Infinity),
     });
     v.check("handler", handler, v.callable);
+
     const name = queue.queueName;
     const consumer =
       this.#consumers.get(name) ??
@@ -121,6 +123,7 @@ export class Worker {
       if (signal === "SIGINT" && performance.now() - firstAt > 1000) process.exit(130);
     };
     process.on("SIGTERM", stop).on("SIGINT", stop);
+
     try {
       await this.start();
       await this.#result();
@@ -162,6 +165,7 @@ export class Worker {
       error,
       running,
     });
+
     if (this.#failure) return is("failed", this.#failure);
     if (this.#stopping.signal.aborted) return is(this.#serving ? "stopping" : "stopped");
     const message = consumers.find((consumer) => consumer.blockage)?.blockage;
@@ -180,11 +184,13 @@ export class Worker {
     const { log, workerId, address } = this.#client;
     const queues = consumers.map((c) => `"${c.queue}" (concurrency ${c.concurrency})`);
     log("info", `worker started: id ${workerId}, server ${address}, queues ${queues.join(", ")}`);
+
     // Without this timer, the process would exit if every slot held a hung handler.
     const keepAlive = setInterval(() => {}, v.maxInt32);
     const { signal } = this.#stopping;
     const origin = new AsyncResource("QueueBoxWorker");
     this.#serving = true;
+
     const declared = Promise.all(
       consumers.map((c) => c.declare(signal).catch((error) => this.#fail(c, error))),
     );
@@ -195,12 +201,14 @@ export class Worker {
         await consumer.drain();
       }),
     );
+
     await once(signal, "abort");
     clearInterval(keepAlive);
 
     const timeoutMs = this.#stopTimeoutMs;
     const handles = () => consumers.flatMap((consumer) => [...consumer.handles]);
     for (const handle of handles()) handle.post({ type: "shutdown", timeoutMs });
+
     try {
       await within(drained, timeoutMs);
     } catch {
@@ -210,6 +218,7 @@ export class Worker {
       );
       for (const handle of handles()) handle.post({ type: "abandon" });
     }
+
     this.#serving = false;
   }
 
@@ -219,6 +228,7 @@ export class Worker {
     const failure = (this.#failure = new QueueBoxError({ ...statusOf(cause), message }));
     this.#client.log("error", `stopping the worker: ${message}`);
     this.#stopping.abort();
+
     Promise.resolve(failure)
       .then(this.#onFailure)
       .catch((error) => this.#client.log("error", `onFailure failed: ${errorText(error)}`));

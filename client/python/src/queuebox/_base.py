@@ -98,6 +98,7 @@ class BaseClient:
             default_token() if token is None else token,
             seconds("timeout", timeout, positive=True),
         )
+
         tracer = Tracer(tracer_provider) if tracer_provider else None
         sql = SqlOptions(sql_schema, sql_dialect)
         self._core = Core(transport, text("worker_id", worker_id or ""), tracer, sql, generate_keys)
@@ -122,6 +123,7 @@ class BaseQueue(Generic[T, R]):
             raise invalid("task", "must have a name")
         if not isinstance(settings, QueueSettings | None):
             raise invalid("settings", f"must be QueueSettings, not {type(settings).__name__}")
+
         self.name = name
         self._task = task
         self._settings = settings

@@ -27,6 +27,7 @@ class Claim:
         # True once a client transaction may have locked or completed the message.
         self.detached = False
         self.cancellation = Cancellation()
+
         self.lease = max(lease, remaining)
         # The response may have waited in a buffer, but the lease began after the request was sent.
         self.deadline = sent + remaining
@@ -35,6 +36,7 @@ class Claim:
         # The only field that a handler's thread writes.
         self.started = False
         self.changed = asyncio.Event()
+
         # Renew early, because the server sends signals only for claims that were renewed.
         # The interval counts from the request, so after a long poll it has already passed.
         delay = max(sent + remaining / 3 - received, min(remaining / 3, 0.1))
@@ -76,10 +78,12 @@ class Outcome:
     def write(self, claim: Claim, item: SettleItem) -> None:
         request = getattr(item, self.action)
         request.queue, request.message_id, request.claim_token = claim.queue, claim.id, claim.token
+
         if self.result:
             request.result = self.result
         if self.follow_ups:
             request.follow_ups.extend(self.follow_ups)
+
         if self.action in (Action.RETRY, Action.DEAD_LETTER):
             # Without a last error, the message would look as if it had crashed its worker (K19).
             request.error = sanitize(self.error) or "failed without an error text"

@@ -63,6 +63,7 @@ class Consumer:
         self._stopping = stopping
         self._stop_timeout = stop_timeout
         self._on_stuck = on_stuck
+
         # The jobs that still run a stop timeout after their cancellation.
         self._stuck_jobs: set[Job[Any]] = set()
         self._handlers, self._shared = registration.handlers, registration.shared
@@ -72,6 +73,7 @@ class Consumer:
         self._core = self._queue._core
         prefetch = self._shared.get("prefetch", 0)
         self._prefetch = Prefetch(self._concurrency, prefetch, self._core.isolation)
+
         # The messages that wait for a slot, in the order of delivery, and until when.
         self._waiting: deque[tuple[Claim, float]] = deque()
         # A job occupies a slot until its handler returns, even after a timeout.
@@ -81,11 +83,13 @@ class Consumer:
         # The suspects that may run but have not started, and those that are being released (K19).
         self._admitted: set[Claim] = set()
         self._refused: set[Claim] = set()
+
         self._settling = 0
         self._waits_for_room = True
         self._changed = asyncio.Event()
         self._finished: deque[tuple[Job[Any], Outcome]] = deque()
         self._collecting = False
+
         pickled = pickle_handler([h for h in self._handlers.values() if h.processes])
         threads = ThreadRunner(self._report)
         tasks = TaskRunner(self._report, loop) if loop else threads
@@ -122,6 +126,7 @@ class Consumer:
         if not self._running[job].started or handler.processes:
             self._start_timer(handler, job)
             return
+
         job.cancellation._signal(Cause.TIMEOUT)
         self._decide(job, timed_out(job, handler.timeout))
         self._core.runtime.loop.call_later(1, self._warn_if_running, job)
@@ -139,6 +144,7 @@ class Consumer:
     def _check_stuck(self, job: Job[Any], loop_ran: Callable[[], bool]) -> None:
         if job not in self._running:
             return
+
         self._stuck_jobs.add(job)
         if self.stuck:
             return
@@ -146,6 +152,7 @@ class Consumer:
         has_usable_slot = len(self._stuck_jobs) < self._concurrency and loop_ran()
         if has_usable_slot:
             return
+
         ids = ", ".join(sorted(j.id for j in self._stuck_jobs))
         self.stuck = unusable(
             f"the worker is stuck: queue {self._queue.name!r} cannot start a handler, because "
@@ -155,7 +162,10 @@ class Consumer:
         self._on_stuck(self.stuck)
 
     async def drain(self) -> None:
-        """Waits for handlers and settlements. It signals at 80% and releases at 90%."""
+        """Waits for handlers and settlements.
+
+        It cancels the handlers at 80% of the stop timeout, and releases their messages at 90%.
+        """
         self._release_unstarted()
 
         loop = self._core.runtime.loop
@@ -173,6 +183,7 @@ class Consumer:
         self._release_unstarted()
         self._collect()
         self._signal_shutdown()
+
         for runner in set(self._runners.values()):
             runner.close()
         for job in list(self._deadlines):
@@ -289,6 +300,7 @@ class Consumer:
                 self._core.isolation.leave(claim, returned=False)
                 self._settle(claim, Outcome(Action.RELEASE, unhandled_error=error))
                 continue
+
             if self._core.tracer:
                 claim.span = self._core.tracer.start_process(claim)
             detach, save = partial(self._queue._detach, claim), partial(self._queue._save, claim)
@@ -297,10 +309,12 @@ class Consumer:
             job._span = claim.span
             claim.cancellation._observer = partial(post, self._watch, handler, job)
             job._lease = (claim, confirm)
+
             self._core.running.add((claim.queue, claim.id))
             self._running[job] = claim
             self._start_timer(handler, job)
             batches.setdefault(self._runners[handler], []).append((handler, job))
+
         for runner, batch in batches.items():
             runner.start(batch, len(self._running))
 
@@ -317,15 +331,18 @@ class Consumer:
             job, outcome = self._finished.popleft()
             if job in self._deadlines:
                 self._decide(job, outcome)
+
             claim = self._running.pop(job)
             claim.cancellation._observer = None
             self._core.running.discard((claim.queue, claim.id))
+
             # Decoding or middleware can fail before the claim counts as started.
             called_off = claim.cancellation.cause or outcome.action is Action.RELEASE
             ran = claim.started or not called_off
             self._core.isolation.leave(claim, returned=ran)
             if ran:
                 self._prefetch.record_return()
+
             if job in self._stuck_jobs:
                 self._stuck_jobs.remove(job)
                 self.stuck = None
@@ -345,6 +362,7 @@ class Consumer:
             self._warn_after = monotonic() + 30
             why = outcome.unhandled_error
             log.warning("releasing %s: %s", claim, why)
+
         self._settling += 1
         self._submit(claim, outcome, 0)
 
@@ -360,10 +378,13 @@ class Consumer:
                 log.warning("message %s waits for room for its follow-ups: %s", claim.id, error)
             self._core.runtime.loop.call_later(1, self._submit, claim, outcome, retries + 1)
             return
+
         self._settling -= 1
         self._refused.discard(claim)
         self._changed.set()
+
         error_type = outcome.error_type
+        # The server refuses a settlement that follows the commit of the handler's transaction.
         committed = error and claim.detached and error.reason is ErrorReason.CLAIM_SETTLED
         if error and not committed:
             error_type = error.reason or error.code
@@ -374,6 +395,7 @@ class Consumer:
             self._core.renewer.abandon(claim, "the server rejected the settlement")
         elif not error and outcome.error == NOT_COMMITTED:
             log.error("%s failed: %s", claim, NOT_COMMITTED)
+
         if claim.span:
             end_span(claim.span, error_type)
 
@@ -387,8 +409,10 @@ def _after_refusal(claim: Claim, completion: Outcome, error: QueueBoxError) -> O
         and "follow_ups" not in error.field
     ):
         return drop_result(claim, completion, error)
+
     permanent = error.code in _PERMANENT_CODES or error.reason is ErrorReason.BATCH_CLOSED
     if permanent and completion.follow_ups:
         return invalid_follow_up(claim, error)
+
     log.warning("cannot complete %s: %s", claim, error)
     return Outcome(Action.RETRY, str(error), error_type=error.reason or error.code)

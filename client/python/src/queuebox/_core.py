@@ -71,13 +71,20 @@ class Core:
         self._unknown_queues: set[str] = set()
 
     def close(self, *, wait: bool = True) -> None:
-        """Runs on the caller's thread."""
+        """Stops the background declarations and the client thread.
+
+        It runs on the caller's thread, and with `wait` it blocks that thread while they finish.
+        """
         self.declarer.close(wait=wait)
         self.runtime.close(wait=wait)
 
     @cached_property
     def worker_id(self) -> str:
-        """Is chosen on first use, because a pre-fork server's processes inherit one client."""
+        """The name under which this client claims messages.
+
+        The default contains the process ID. It is chosen on first use, because the processes of a
+        pre-fork server inherit one client.
+        """
         return self._worker_id or f"{socket.gethostname()}-{os.getpid()}-{uuid.uuid4().hex[:6]}"
 
     async def enqueue(self, request: EnqueueRequest) -> EnqueueResponse:
@@ -103,12 +110,15 @@ class Core:
         keyless = [i for i, request in enumerate(requests) if not request.idempotency_key]
         for i in keyless if self._generate_keys else ():
             requests[i].idempotency_key = new_key("auto-")
+
         call = partial(self.transport.call, idempotent=self._generate_keys or not keyless)
         with self.tracer.sending(requests) if self.tracer else nullcontext():
             if batch:
                 response = await call("BatchEnqueue", BatchEnqueueRequest(requests=requests))
             responses = list(response.responses) if batch else [await call("Enqueue", requests[0])]
             self._check_enqueued(responses, len(requests))
+
+        # A generated key can match only an earlier try of this call, which is not a duplicate.
         for i in keyless:
             responses[i].duplicate = False
         return responses
@@ -143,6 +153,7 @@ class Core:
             response, _ = await self.transport.poll(
                 "WaitMessage", request, end, max_outage=max_outage, retry_until=end
             )
+
             state = message_state(response.state)
             if result_dropped(response):
                 raise ResultDroppedError(
@@ -152,6 +163,7 @@ class Core:
                 )
             if state is MessageState.COMPLETED:
                 return bytes(response.result)
+
             summary = f"message {response.message_id} is {state}"
             if response.refused:
                 summary = "the server refused the message"
@@ -165,6 +177,7 @@ class Core:
                 error.dead_reason = dead_reason(response.dead_reason)
                 error.reason_code, error.last_error = response.reason_code, response.last_error
                 raise error
+
             if monotonic() >= end:
                 raise WaitTimeoutError(f"{summary} after {timeout:g} s", Code.DEADLINE_EXCEEDED)
             # If the message is deleted, its idempotency key can refer to a new message.
@@ -194,6 +207,7 @@ class Core:
             except asyncio.CancelledError:
                 await self._undo_claim(request)
                 raise
+
             if (
                 response.empty_reason == EMPTY_REASON_QUEUE_UNKNOWN
                 and queue not in self._unknown_queues
@@ -202,6 +216,7 @@ class Core:
                 log.warning(
                     "queue %r does not exist; check the name, or enqueue to create it", queue
                 )
+
             if response.messages or monotonic() >= end:
                 return self._hold(request, response, sent)
             if monotonic() - sent < 0.25:  # A draining server responds without waiting.
@@ -246,6 +261,7 @@ class Core:
         """Prepares a claim for a transaction, and returns the work that completes it."""
         for request in outcome.follow_ups:
             set_reference(request)
+
         completion = (claim.queue, claim.id, claim.token, outcome.result)
         parent = message_pb2.Message(
             group_key=claim.message.group_key,
@@ -253,6 +269,7 @@ class Core:
             batch_queue=claim.message.batch_queue,
         )
         work = Work(self._sql, outcome.follow_ups, completion, parent)
+
         try:
             await self.renewer.detach(claim)
         except QueueBoxError as error:

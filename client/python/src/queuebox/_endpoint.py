@@ -20,6 +20,7 @@ class Endpoint:
     ) -> None:
         source = "address" if address else "QUEUEBOX_SERVER"
         host, port = _parse(source, text(source, address or os.getenv(source) or "127.0.0.1"))
+
         files = {"ca_file": ca_file, "key_file": key_file, "cert_file": cert_file}
         variables = ("QUEUEBOX_CA_CERT", "QUEUEBOX_CLIENT_KEY", "QUEUEBOX_CLIENT_CERT")
         # The name and path of each file. An explicit tls=False overrides the environment.
@@ -27,16 +28,19 @@ class Endpoint:
             (v, os.getenv(v)) if not path and tls is not False and os.getenv(v) else (name, path)
             for (name, path), v in zip(files.items(), variables, strict=True)
         )
+
         if tls is None and not (ca_file or cert_file):
             tls = True if _flag("QUEUEBOX_SERVER_TLS") or ca[1] or cert[1] else None
             if _flag("QUEUEBOX_SERVER_PLAINTEXT"):
                 if tls:
                     raise invalid("QUEUEBOX_SERVER_PLAINTEXT", "conflicts with the TLS variables")
                 tls = False
+
         ca_file, key_file, cert_file = ca[1], key[1], cert[1]
         self.guessed_tls = tls is None and not (ca_file or cert_file or _is_loopback(host))
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._loopback = _is_loopback(host)
+
         if bool(cert_file) != bool(key_file):
             raise invalid(
                 "key_file" if cert_file else "cert_file",
@@ -44,10 +48,12 @@ class Endpoint:
             )
         if tls is False and (ca_file or cert_file):
             raise invalid("tls", "must not be False if ca_file or cert_file is set")
+
         self.tls = bool(ca_file or cert_file or not self._loopback) if tls is None else tls
         if self.tls and not ca_file:
             # Prefer the system's CAs to the list that is bundled with grpcio.
             ca_file = ssl.get_default_verify_paths().cafile
+
         self.has_certificate = bool(cert_file)
         self._files = (ca[0], ca_file), key, cert
         self._pem = [_read(*file) for file in self._files]

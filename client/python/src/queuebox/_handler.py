@@ -93,6 +93,7 @@ class Handler:
         self.timeout, self.processes = timeout, processes
         self._function = function
         self._middleware: Sequence[Callable[[Job[Any]], Any]] = middleware
+
         candidates = (function, inspect.unwrap(function), type(function).__call__)
         self.is_async = any(map(inspect.iscoroutinefunction, candidates))
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -111,6 +112,7 @@ class Handler:
                     stack.enter_context(use_span(job._span))
                 for middleware in self._middleware:
                     stack.enter_context(middleware(job))
+
                 for renewal in job._confirmations():
                     renewal.result()
                 result = self._function(job)
@@ -144,6 +146,7 @@ class Handler:
                         await stack.enter_async_context(manager)
                     else:
                         stack.enter_context(manager)
+
                 for renewal in job._confirmations():
                     await asyncio.wrap_future(renewal)
                 result = await self._function(job)
@@ -190,6 +193,7 @@ def refuse_unrun_work(result: object) -> None:
         for coroutine in coroutines:
             coroutine.close()
         raise TypeError("the handler returned a coroutine; await it in an `async def` handler")
+
     # Other awaitables are accepted, because some ORMs make a saved row awaitable.
     if any(isinstance(value, asyncio.Future | Future) for value in values):
         raise TypeError("the handler returned a Task or Future; wait for its result in the handler")
@@ -204,6 +208,7 @@ def _returned(job: Job[Any], result: object) -> Outcome:
         # Only the database knows whether the transaction committed. If it did, the server refuses
         # this Retry. Complete would be wrong, because it would also succeed after a rollback.
         return Outcome(Action.RETRY, NOT_COMMITTED)
+
     try:
         return job._completion(result)
     except QueueBoxError as error:
@@ -215,6 +220,7 @@ def _raised(job: Job[Any], error: BaseException) -> Outcome:
         if error._outcome.action is Action.RELEASE:
             return error._outcome
         return replace(error._outcome, error=explain(error, error._outcome.error))
+
     if error is job._invalid_follow_up:
         return invalid_follow_up(job, error)
     if job.cancellation.cause is Cause.SHUTDOWN:

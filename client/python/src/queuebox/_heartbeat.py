@@ -30,6 +30,7 @@ class HeartbeatStream:
         self._sequence = 0
         self._waiting: dict[int, _Answer] = {}
         self._requests: SimpleQueue[HeartbeatRequest | None] = SimpleQueue()
+
         with transport.method("Heartbeat") as stub:
             self._call = stub(iter(self._requests.get, None), metadata=headers)
         start_thread("heartbeat", self._read)
@@ -49,6 +50,7 @@ class HeartbeatStream:
         request.sequence = self._sequence
         future = self._waiting[request.sequence] = asyncio.Future()
         self._requests.put(request)
+
         timer = future.get_loop().call_later(timeout, self._time_out, timeout)
 
         def forget(_: _Answer) -> None:

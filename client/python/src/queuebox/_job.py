@@ -74,6 +74,7 @@ class Job(Generic[T]):
         """The media type of the payload. It does not select the codec."""
         self.cancellation = cancellation
         """Tells the handler to stop. The task of an `async def` handler is also cancelled."""
+
         self._message = message
         self._codec, self._result_codec = codecs
         self._detach = detach
@@ -167,6 +168,7 @@ class Job(Generic[T]):
         request = RenewRequest(checkpoint=checkpoint, checkpoint_sequence=next(self._sequence))
         if progress is not None:
             request.progress = sanitize(text("progress", progress), _MAX_PROGRESS_BYTES)
+
         try:
             yield self._save(request)
         except asyncio.CancelledError:
@@ -178,6 +180,7 @@ class Job(Generic[T]):
             self._lost = True
             self.cancellation._signal(Cause.LOST)
             raise
+
         if checkpoint is not None:
             self._checkpoint = max(self._checkpoint, (request.checkpoint_sequence, checkpoint))
 
@@ -193,11 +196,13 @@ class Job(Generic[T]):
             raise unusable("call follow_up before complete_in, or use enqueue_in")
         if self._follow_ups_taken:
             raise unusable("call follow_up before complete, and before the handler returns")
+
         try:
             request = queue._request(data, options)
         except QueueBoxError as error:
             self._invalid_follow_up = error
             raise
+
         if tracer := queue._core.tracer:
             tracer.inject(request)
         self._follow_ups.append(request)

@@ -79,12 +79,14 @@ class ProcessRunner(ThreadRunner):
                     child = _Child(self._pickled)
                     self._children.add(child)
                     child.wait_until_ready()
+
                 outcome = Outcome(Action.RELEASE) if self._closed else child.run(handler, job)
             except Exception as error:
                 if child:
                     self._discard(child)
                 child, outcome = None, self._failed(handler, job, error, child)
             self._report(job, outcome)
+
         if child:
             self._discard(child)
 
@@ -97,6 +99,7 @@ class ProcessRunner(ThreadRunner):
             # The handler did not run. A broken deployment must not dead-letter the whole queue.
             log.error("releasing %r, because its process failed to start: %s", job, error)
             return Outcome(Action.RELEASE, delay_ms=1000)
+
         if isinstance(error, TimeoutError):
             return timed_out(job, handler.timeout)
         exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
@@ -121,10 +124,12 @@ class _Child:
         self.process = context.Process(
             target=_serve, args=(remote, pickled, logging.root.level), name=PROCESS_NAME
         )
+
         if sys.platform != "win32":
             # The child inherits this thread's mask, which protects it until `_isolate` has run.
             resource_tracker.ensure_running()  # Its start would reset the mask.
             signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+
         with remote:
             self.process.start()
         # multiprocessing waits for its children at exit, even if the worker was never stopped.
@@ -152,6 +157,7 @@ class _Child:
         self.pipe.send(("job", (handler.task, job._message, span, cause, claim.start_by)))
         self.jobs += 1
         self.busy, deadline = True, monotonic() + timeout
+
         while monotonic() < deadline:
             if cause != job.cancellation.cause:
                 cause = job.cancellation.cause
@@ -161,6 +167,7 @@ class _Child:
                 if kind == "outcome":
                     self.busy = False
                     return cast(Outcome, value)
+
                 work: Future[Any]
                 if kind == "save":
                     work = job._save(value)
@@ -169,6 +176,7 @@ class _Child:
                         break
                 else:
                     work = confirm() if kind == "confirm" else job._detach(value)
+
                 if kind == "confirm" and not work.exception():
                     claim.started, deadline = True, monotonic() + timeout
                 self.pipe.send(("work", work.exception() or work.result()))
@@ -201,6 +209,7 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     _isolate()
     handlers = pickle.loads(pickled)
     logging.basicConfig(level=log_level, format=LOG_FORMAT)  # Unless an import has set up logging.
+
     assignments: SimpleQueue[Assignment] = SimpleQueue()
     requests: SimpleQueue[Future[Any]] = SimpleQueue()
     sending = threading.RLock()  # A handler may save checkpoints from several threads.
@@ -249,12 +258,14 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     start_thread("parent", receive)
     loop = asyncio.new_event_loop()
     pipe.send("ready")
+
     while True:
         handler, job = assignments.get()
         if handler.is_async:
             outcome = loop.run_until_complete(handler.run_async(job))
         else:
             outcome = copy_context().run(handler.run, job)
+
         with suppress(Exception):
             sys.stdout.flush()  # The process is killed when the worker stops.
         with sending:

@@ -46,11 +46,12 @@ class Renewer:
         self._schedule(claim.renew_at)
 
     async def confirm(self, claim: Claim) -> float:
-        """Renews until a fifth of the lease is certainly left, and returns when that ends."""
+        """Renews until a fifth of the lease is certainly left. Returns the latest start time."""
         claim.started = False
         while claim.token in self._claims:
             if monotonic() < claim.start_by:
                 return claim.start_by
+
             if not claim.renewal_failures:
                 claim.renew_at = 0
                 self._schedule(0)
@@ -65,6 +66,7 @@ class Renewer:
             self._check_held(claim)
             if claim.detached:  # The request would wait for the transaction's row lock.
                 raise unusable("save checkpoints and progress before complete_in")
+
             try:
                 response = await self._transport.send("Renew", request, CALL_TIMEOUT)
             except QueueBoxError as error:
@@ -73,6 +75,7 @@ class Renewer:
                     self._check_held(claim)
                 if not (is_outage(error) or error.code is Code.UNAUTHENTICATED):
                     raise
+
                 self._transport.warn("Renew", error)
                 delay = backoff(failures, min(claim.lease / 10, 2))
                 await asyncio.sleep(max(delay, error.retry_delay))
@@ -157,6 +160,7 @@ class Renewer:
                 self.lose(claim, _EXPIRED)
             elif not claim.renewal:
                 idle[claim.queue].append(claim)
+
         for claims in idle.values():
             if any(claim.renew_at <= now for claim in claims):
                 # Include the claims that are due soon, so that batches merge over time.
@@ -166,6 +170,7 @@ class Renewer:
                     task = self._transport.runtime.spawn(self._renew(batch))
                     for claim in batch:
                         claim.renewal = task
+
         for claim in self._claims.values():
             self._watch(claim)
 
@@ -180,6 +185,7 @@ class Renewer:
         except QueueBoxError as error:
             self._transport.warn("Renew", error)
             results = {}
+
         for claim in batch:
             claim.renewal = None
             result = results.get(claim.token)
@@ -198,6 +204,7 @@ class Renewer:
             else:
                 claim.renew_at = monotonic() + backoff(claim.renewal_failures, claim.lease / 10)
                 claim.renewal_failures += 1
+
             self._watch(claim)
             claim.changed.set()
 
@@ -208,12 +215,14 @@ class Renewer:
             for c in batch
             if c.token in self._claims
         ]
+
         if any(claim.renewal_failures % 2 for claim in batch):
             # Every other retry is unary, in case a proxy or a stream limit blocks the stream.
             response = await self._transport.send(
                 "BatchRenew", BatchRenewRequest(queue=queue, items=items), CALL_TIMEOUT
             )
             return list(response.results)
+
         if not self._stream or not self._stream.open:
             headers = await self._transport.headers(CALL_TIMEOUT)
             if not self._stream or not self._stream.open:  # Another batch may have opened it.
@@ -221,6 +230,7 @@ class Renewer:
                     self._transport, headers, self._revoke, self._resubscribe
                 )
                 self._stream.ping(max(min(claim.lease for claim in batch) / 4, 0.5))
+
         request = HeartbeatRequest(queue=queue, renewals=items)
         return (await self._stream.send(request, CALL_TIMEOUT)).results
 

@@ -35,6 +35,7 @@ class ThreadRunner:
         """Starts jobs. `running` counts all unfinished jobs, including these."""
         for assignment in assignments:
             self._assignments.put(assignment)
+
         if self._threads < running:
             # Starting a thread blocks until it runs, which is slow while handlers use the CPU.
             count, self._threads = running - self._threads, running
@@ -107,6 +108,7 @@ class HandlerLoop:
         while not self._stop.done():
             with suppress(SystemExit, KeyboardInterrupt):  # Raised in a handler's own subtask.
                 self.loop.run_until_complete(self._stop)
+
         if tasks := asyncio.all_tasks(self.loop):
             for task in tasks:
                 task.cancel()

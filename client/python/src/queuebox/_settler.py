@@ -56,6 +56,7 @@ class Settler:
         except QueueBoxError as error:
             callback(claim, outcome, error)
             return
+
         claim.state = "settled"
         span = None
         if claim.detached:
@@ -71,6 +72,7 @@ class Settler:
                 self._runtime.spawn(self._send([settlement]))
             else:
                 self._pending.append(settlement)
+
         if not self._flushing:
             self._flushing = True
             self._runtime.spawn(self._flush())
@@ -104,6 +106,7 @@ class Settler:
                 self._finish(s, claim_lost("the lease expired before the settlement was sent"))
         if not batch:
             return
+
         errors: list[QueueBoxError | None]
         try:
             response = await self._transport.send("BatchSettle", request, CALL_TIMEOUT)
@@ -117,6 +120,7 @@ class Settler:
                 await asyncio.gather(self._send(batch[:half]), self._send(batch[half:]))
                 return
             errors = [failure] * len(batch)
+
         self._report(batch, errors)
 
     def _report(self, batch: list[_Settlement], errors: list[QueueBoxError | None]) -> None:
@@ -130,10 +134,12 @@ class Settler:
                 s.failures, s.last_error = s.failures + 1, error
                 retries.append(s)
                 continue
+
             if error and error.reason not in CLAIM_ENDED_REASONS and not s.claim.detached:
                 s.claim.state = "held"
                 self._renewer.add(s.claim)
             self._finish(s, error)
+
         if retries:
             self._runtime.loop.call_later(min(delays), self._submit, *retries)
 

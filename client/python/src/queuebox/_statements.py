@@ -225,11 +225,13 @@ def _parameters(
         elif name in ("available_time", "expire_time"):
             postgres = dialect == "postgres"
             value = value.ToDatetime(timezone.utc) if postgres else value.ToMilliseconds()
+
         # PostgreSQL and its drivers would reject NUL without naming the argument.
         texts = [*value, *value.values()] if isinstance(value, dict) else [value]
         if any(isinstance(text, str) and "\0" in text for text in texts):
             raise invalid(name, "must not contain NUL")
         arguments[name] = value
+
     arguments["payload"] = _binary(dialect, request.payload)
     if dialect == "mysql":
         return arguments.pop("queue"), arguments.pop("payload"), _json(arguments)

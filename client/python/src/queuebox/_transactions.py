@@ -114,9 +114,11 @@ def _execute(connection: Any, work: Work, flush: Callable[[], None] = lambda: No
             flush()
         work.record(connection)
         return
+
     executor = _executor(connection, work.options.dialect)
     if work.completion:
         executor.require_transaction()
+
     try:
         for statement in work.statements(executor.dialect, executor.placeholder):
             # Pending writes must take their row locks before a message takes its place in the
@@ -158,6 +160,7 @@ async def execute_async(connection: Any, work: Work) -> None:
     if work.record and not is_instance(connection, "sqlalchemy.ext.asyncio", *sqlalchemy_types):
         work.record(connection)  # It may be a mock, which has every attribute.
         return
+
     connection = _unscoped(connection)
     if hasattr(connection, "run_sync"):  # a SQLAlchemy session or connection
         await connection.run_sync(execute, work)

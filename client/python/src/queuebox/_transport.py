@@ -163,6 +163,7 @@ class Transport:
             with self._lock:
                 if self.endpoint.reload():  # The connection's certificate may have expired.
                     self._disconnect()
+
         if error.reason:
             self._reopen_at = math.inf
         elif unreachable:
@@ -173,9 +174,11 @@ class Transport:
                 new_tls_files = self.endpoint.reload()
                 if new_tls_files or monotonic() >= self._reopen_at:
                     self._disconnect()
+
         if unreachable and self.endpoint.guessed_tls and _TLS_FAILURE.search(str(error)):
             error.args = (f"{error}; if the server has no TLS, set QUEUEBOX_SERVER_PLAINTEXT=true",)
         self._last_response = -math.inf if error.outcome_unknown else monotonic()
+
         if (
             error.code is Code.RESOURCE_EXHAUSTED
             and not error.reason
@@ -233,6 +236,7 @@ class Transport:
             wait = 0 if failures else min(max(wait_until - sent, 0), MAX_WAIT)
             if hasattr(request, "wait_ms"):
                 request.wait_ms = math.ceil(wait * 1000)
+
             try:
                 response = await self.send(name, request, wait + max(self.timeout, 1))
             except QueueBoxError as error:
@@ -247,6 +251,7 @@ class Transport:
                     raise
                 if now >= retry_until:
                     raise self.unavailable(name, error, name == "Claim") from None
+
                 self.warn(name, error)
                 observe(error)
                 await asyncio.sleep(

@@ -75,6 +75,7 @@ class BaseWorker:
             raise invalid("middleware", "must be a list of functions")
         if on_failure is not None and (not callable(on_failure) or iscoroutinefunction(on_failure)):
             raise invalid("on_failure", "must be a `def` function, because it runs on a thread")
+
         self._core = client._core
         self._middleware = tuple(middleware)
         self._stop_timeout = seconds("stop_timeout", stop_timeout, positive=True)
@@ -103,6 +104,7 @@ class BaseWorker:
         else:
             answered = all(c.answered for c in consumers)
             state = WorkerState.RUNNING if answered else WorkerState.STARTING
+
         running = sum(len(c._running) for c in consumers)
         return WorkerStatus(state, state is WorkerState.RUNNING, error, running)
 
@@ -138,6 +140,7 @@ class BaseWorker:
         """
         if not isinstance(queue, BaseQueue) or queue._core is not self._core:
             raise invalid("queue", "must come from the queue method of the worker's client")
+
         shared = {
             "concurrency": None if concurrency is None else integer("concurrency", concurrency, 1),
             "prefetch": None if prefetch is None else integer("prefetch", prefetch, 0),
@@ -152,12 +155,14 @@ class BaseWorker:
             if not callable(function):
                 raise invalid("handler", f"must be a function, not {type(function).__name__}")
             handler = Handler(function, self._middleware, queue, limit, processes)
+
             entry = self._registrations.setdefault(queue.name, Registration(queue))
             if queue._task in entry.handlers:
                 raise invalid("queue", f"{queue._task or queue.name!r} already has a handler")
             for name, value in shared.items():
                 if value is not None and entry.shared.setdefault(name, value) != value:
                     raise invalid(name, f"differs between the handlers of queue {queue.name!r}")
+
             entry.handlers[queue._task] = handler
             return function
 
@@ -193,6 +198,7 @@ class BaseWorker:
                 "a handler process imported a module that starts the worker; "
                 'start it under `if __name__ == "__main__":`'
             )
+
         stopping = asyncio.Event()
         consumers = [
             Consumer(r, loop, stopping, self._stop_timeout, self._on_stuck)
@@ -215,10 +221,12 @@ class BaseWorker:
             f"{name} (concurrency {r.shared.get('concurrency', 1)})"
             for name, r in self._registrations.items()
         )
+
         address, spawn = self._core.transport.endpoint.address, self._core.runtime.spawn
         log.info(
             "worker started: id %s, server %s, queues %s", self._core.worker_id, address, queues
         )
+
         claiming = [spawn(consumer.claim()) for consumer in consumers]
         stopping = spawn(self._stopping.wait())
         tasks: list[asyncio.Task[Any]] = [*claiming, stopping]
@@ -231,6 +239,7 @@ class BaseWorker:
                     error.args = (f"queue {name!r}: {error}",)
                     log.error("worker failed: %s", error)
                     self._fail(error)
+
             log.info("worker stopping; waiting up to %g s for handlers", self._stop_timeout)
             for task in claiming:
                 task.cancel()
@@ -245,6 +254,7 @@ class BaseWorker:
                 task.cancel()
             for consumer in consumers:
                 consumer.close()
+
         await log_thread.flush_async(time.monotonic() + FLUSH_TIMEOUT)
         if self._failure:
             raise self._failure
@@ -320,12 +330,14 @@ class Worker(BaseWorker):
     def _start_with_loop(self) -> Future[None]:
         if not any(h.is_async for r in self._registrations.values() for h in r.handlers.values()):
             return self._start(None)
+
         handlers = HandlerLoop()
         try:
             done = self._start(handlers.loop)
         except BaseException:
             handlers.close()
             raise
+
         done.add_done_callback(lambda _: handlers.close())
         return done
 

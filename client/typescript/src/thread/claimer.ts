@@ -51,6 +51,7 @@ export class Claimer {
         const advice = "check the name, or enqueue a message to create it";
         this.outbox.warn(`queue "${this.params.queue}" does not exist`, advice);
       }
+
       if (messages.length > 0 || this.#remainingMs === 0) return messages;
       if (performance.now() - this.sentAt >= minPollMs) early = 0;
       else await sleep(Math.min(backoff(early++, 1000), this.#remainingMs), signal);
@@ -79,11 +80,13 @@ export class Claimer {
       workerId,
       claimId: randomUUID(),
     };
+
     const next = () => {
       this.sentAt = performance.now();
       const waitMs = this.#probing || signal.aborted ? 0 : Math.min(this.#remainingMs, maxPollMs);
       return { ...request, waitMs: toInt64(waitMs) };
     };
+
     try {
       return await connection.call(claim, next, {
         // A worker outlasts an outage, even if its claim has a short wait.
@@ -102,6 +105,7 @@ export class Claimer {
 export function toDelivery(claimed: ClaimedMessage, { key, startBy, turn }: Lease): Delivery {
   const message = claimed.message!;
   const { payload, checkpoint, batchOutcome } = message;
+
   const info = {
     id: message.messageId,
     queue: message.queue,

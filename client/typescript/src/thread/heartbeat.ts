@@ -73,11 +73,13 @@ export class Heartbeat {
       const timeoutMs = leases.reduce((ms, l) => Math.min(ms, l.durationMs / 4), callTimeoutMs);
       this.#send("", [], Math.max(Math.ceil(timeoutMs), minPingTimeoutMs));
     }
+
     const byQueue = new Map<string, Lease[]>();
     for (const lease of leases) {
       if (!byQueue.has(lease.queue)) byQueue.set(lease.queue, []);
       byQueue.get(lease.queue)!.push(lease);
     }
+
     for (const [queue, group] of byQueue) {
       const patienceMs = group.reduce((ms, l) => Math.min(ms, l.durationMs / 10), maxPatienceMs);
       while (group.length > 0) {
@@ -86,6 +88,7 @@ export class Heartbeat {
         this.#waiting.set(batch, timer);
       }
     }
+
     this.#sendNext();
   }
 
@@ -93,6 +96,7 @@ export class Heartbeat {
     if (this.#controller.signal.aborted) return;
     this.#controller.abort();
     this.#wake();
+
     for (const { timer } of this.#inFlight.values()) clearTimeout(timer);
     for (const timer of this.#waiting.values()) clearTimeout(timer);
     this.#waiting.clear();
@@ -119,11 +123,13 @@ export class Heartbeat {
   async #batchRenew(batch: Batch): Promise<void> {
     const leases = this.#take(batch);
     if (leases.length === 0) return;
+
     const request = { queue: batch.queue, items: leases.map(toItem) };
     const sentAt = performance.now();
     const response = await this.connection
       .callOnce(WorkerService.method.batchRenew, request, callTimeoutMs)
       .catch(statusOf);
+
     leases.forEach((lease, i) => {
       const result = "code" in response ? response : fromResult(response.results[i]);
       this.listener.onRenewal(lease, sentAt, result);
@@ -154,10 +160,12 @@ export class Heartbeat {
     const request = this.#inFlight.get(sequence);
     this.#inFlight.delete(sequence);
     clearTimeout(request?.timer);
+
     request?.leases.forEach((lease, i) =>
       this.listener.onRenewal(lease, request.sentAt, fromResult(results[i])),
     );
     if (revocations.length > 0) this.listener.onRevocations(revocations);
+
     if (draining) this.#reconnect();
     else this.#sendNext();
   }

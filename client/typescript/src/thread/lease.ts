@@ -60,12 +60,15 @@ export class Lease {
     this.messageId = claimed.message!.messageId;
     this.claimToken = claimed.claimToken;
     this.description = describeMessage(this.queue, this.messageId, claimed.message!.attributes);
+
     this.timeoutMs = params.timeoutMs;
     this.timeoutAt = turn ? Infinity : now + params.timeoutMs;
     this.turnEndsAt = turn ? now + maxTurnWaitMs : Infinity;
+
     this.durationMs = params.leaseMs || remainingMs;
     this.deadline = now + this.durationMs;
     this.validUntil = sentAt + remainingMs;
+
     // The first renewal is early, because the server signals only the claims renewed on a stream.
     // The interval counts from the request, so after a long poll it has already passed.
     const delayMs = Math.max(sentAt + remainingMs / 3 - now, Math.min(remainingMs / 3, 100));

@@ -141,6 +141,7 @@ export class Leases implements HeartbeatListener {
       this.#heartbeat ??= new Heartbeat(this.connection, this);
       this.#heartbeat.renew(batch);
     }
+
     this.#tickAt = Infinity;
     if (this.#leases.size === 0) this.#heartbeat?.close();
     else this.#schedule(leases.reduce((at, lease) => Math.min(at, lease.dueAt), now + 60_000));
@@ -173,11 +174,15 @@ export class Leases implements HeartbeatListener {
     }
   }
 
-  /** The renewal schedule is unchanged, because only a renewal on the stream enables signals. */
+  /**
+   * Stores a checkpoint or progress. The renewal schedule is unchanged, because only a renewal on
+   * the stream enables signals.
+   */
   async #save(lease: Lease, saved: Saved): Promise<void> {
     const sequence = ++lease.sequence;
     const result = await save(this.connection, this.outbox, lease, sequence, saved);
     if (sequence !== lease.sequence) return; // The handler has stopped waiting for this save.
+
     const error = result && "code" in result ? result : undefined;
     if (error && endsClaim(error)) {
       if (lease.state === "held") this.onRenewal(lease, 0, error);
@@ -201,6 +206,7 @@ export class Leases implements HeartbeatListener {
     if (lease.transactional) lease.deadline = performance.now() + lease.durationMs;
     // The timer is late if the process was suspended.
     if (lease.deadline <= performance.now()) return this.#lose(lease, expired);
+
     lease.state = "settling";
     this.#settler.add(lease, settlement);
   }
@@ -213,6 +219,8 @@ export class Leases implements HeartbeatListener {
     if (typeof result === "string" || endsClaim(result) || result.outcomeUnknown || lease.forced) {
       return this.#end(lease, result);
     }
+
+    // The server refused the settlement but the claim is still valid, so renewal resumes.
     this.outbox.emit({ type: "rejected", key: lease.key, result });
     lease.state = "held";
     lease.renewSoon(100); // well before a refused completion is repeated

@@ -20,12 +20,14 @@ export async function save(
 ): Promise<RenewResponse | Status | undefined> {
   const { queue, messageId, claimToken } = lease;
   const request = { queue, messageId, claimToken, checkpoint, checkpointSequence, progress };
+
   for (let failures = 0; lease.state === "held"; failures++) {
     try {
       return await connection.callOnce(WorkerService.method.renew, request, callTimeoutMs);
     } catch (error) {
       const status = statusOf(error);
       if (!isTemporary(status) && status.code !== "UNAUTHENTICATED") return status;
+
       outbox.warn("saving a checkpoint or progress failed; retrying", status.message);
       const pauseMs = backoff(failures, Math.min(lease.durationMs / 10, 2000));
       await sleep(Math.max(pauseMs, status.retryDelayMs ?? 0));

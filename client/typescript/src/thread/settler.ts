@@ -49,6 +49,7 @@ export class Settler {
       if (item.lease.transactional) void this.#send([item]);
       else this.#pending.push(item);
     }
+
     if (this.#flushing) return;
     this.#flushing = true;
     setImmediate(() => void this.#flush());
@@ -97,6 +98,7 @@ export class Settler {
     } catch (error) {
       const status = statusOf(error);
       if (batch.length === 1 || shouldRetry(status)) return this.#resolve(batch, () => status);
+
       // One item may have caused the rejection. Splitting the batch lets the others succeed.
       const half = batch.length >> 1;
       await Promise.all([this.#send(batch.slice(0, half)), this.#send(batch.slice(half))]);
@@ -123,6 +125,7 @@ export class Settler {
         this.report(item.lease, { ...result, outcomeUnknown });
       }
     }
+
     if (retries.length > 0) setTimeout(() => this.#enqueue(retries), delayMs);
   }
 }

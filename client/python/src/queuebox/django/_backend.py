@@ -164,6 +164,7 @@ class QueueBoxBackend(BaseTaskBackend):
         # Django limits an ID to 63 characters.
         result_id = f"{new_key('')}-{_digest(task.queue_name, task.module_path)}"
         result = self._result(task, result_id, _enqueued(result_id), Call(args, kwargs))
+
         queue = self._queue(task.queue_name, task.module_path)
         call = Call(result.args, result.kwargs)
         run_after = task.run_after
@@ -172,6 +173,7 @@ class QueueBoxBackend(BaseTaskBackend):
         options = EnqueueOptions(
             idempotency_key=result.id, priority=int(task.priority), available_time=run_after
         )
+
         shared = _shared_connection(self.database) if self.database else None
         testing = self.testing
 
@@ -198,6 +200,7 @@ class QueueBoxBackend(BaseTaskBackend):
             if others:
                 queue._request(call, options)  # An invalid call must fail before the commit.
             commits = AfterCommits(others, store_and_announce)
+
         if testing:
             recorded[result.id] = (result, commits)
         return result
@@ -206,6 +209,7 @@ class QueueBoxBackend(BaseTaskBackend):
         """Reads a task's status, attempts, times, return value and last error, but no arguments."""
         if self.testing:
             return _recorded_result(result_id)
+
         match = re.fullmatch("[0-9a-f]{30}-(.*)", str(result_id))
         tasks = known_tasks()
         pair = match and next(
@@ -213,12 +217,14 @@ class QueueBoxBackend(BaseTaskBackend):
         )
         if not match or not pair:
             raise TaskResultDoesNotExist(result_id)
+
         try:
             message = self._queue(*pair).state(idempotency_key=result_id)
         except QueueBoxError as error:
             if error.code == "NOT_FOUND":
                 raise TaskResultDoesNotExist(result_id) from error
             raise
+
         task = tasks[pair[1]].using(queue_name=pair[0], backend=self.alias)
         result = self._result(task, result_id, _enqueued(result_id), Call())
         update(
@@ -231,6 +237,7 @@ class QueueBoxBackend(BaseTaskBackend):
             worker_ids=[""] * message.attempt,
             _return_value=message.result,
         )
+
         text = message.last_error
         if message.state is MessageState.DEAD:
             text = text or message.reason_code or message.dead_reason or message.state.value

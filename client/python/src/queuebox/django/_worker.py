@@ -129,6 +129,7 @@ def run_attempt(
     """Runs the task's function inside `around`, updates `result` and sends Django's signals."""
     signals.task_started.send_robust(type(backend), task_result=result)
     final = 0 < job.max_attempts <= job.attempt
+
     try:
         with around():
             value = _call(result, job)

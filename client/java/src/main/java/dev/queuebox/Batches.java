@@ -22,6 +22,7 @@ record Batches(Producer producer) {
   List<EnqueueRequest> requests(String key, List<Member> members, EnqueueRequest callback) {
     // The hash keeps the keys short, and apart from those of a batch with another home.
     String hash = Hashing.sha256().hashString(producer.queue() + '\0' + key, UTF_8).toString();
+
     var requests = new ArrayList<EnqueueRequest>();
     for (Member member : Arguments.required("members", members)) {
       String field = "members[" + requests.size() + "]";
@@ -36,6 +37,7 @@ record Batches(Producer producer) {
       NewMessage.checkCombination(request, field + ".");
       requests.add(request.build());
     }
+
     if (!callback.getAfterBatch().isEmpty()) {
       throw Errors.invalid("after_batch", "is set by startBatch");
     }

@@ -63,9 +63,11 @@ final class Claimer {
       if (response.getMessagesCount() > max) {
         throw Errors.badResponse("more messages than requested");
       }
+
       answered = true;
       outage = null;
       queueUnknown = response.getEmptyReason() == EmptyReason.EMPTY_REASON_QUEUE_UNKNOWN;
+
       long now = Threads.now();
       if (response.getMessagesCount() > 0 || now >= end) {
         return hold(response);

@@ -110,6 +110,7 @@ final class Errors {
     } catch (InvalidProtocolBufferException | IllegalArgumentException e) {
       failure.addSuppressed(e); // The status code is still usable.
     }
+
     String text =
         Objects.toString(status.getDescription(), status.getCode().name())
             .lines()
@@ -130,6 +131,7 @@ final class Errors {
               + Channels.PLAINTEXT
               + "=true";
     }
+
     boolean fromQueueBox = !info.getReason().isEmpty();
     if (!fromQueueBox
         && status.getCode() == Status.Code.RESOURCE_EXHAUSTED
@@ -137,6 +139,7 @@ final class Errors {
       // gRPC refuses a very large request before QueueBox sees it.
       return tooLarge(oversizedField(request), text);
     }
+
     var error =
         new QueueBoxException(
             status.getCode(), info.getReason(), text, info.getMetadataMap(), failure);

@@ -61,10 +61,12 @@ final class HeartbeatStream implements StreamObserver<HeartbeatResponse> {
     if (closed) {
       return;
     }
+
     closed = true;
     var error = Errors.local(Status.Code.UNAVAILABLE, "", why);
     requests.onError(error);
     onClose.run();
+
     for (Pending pending : bySequence.values()) {
       pending.timeout.cancel(false);
       pending.onFailure.accept(error);
@@ -75,11 +77,13 @@ final class HeartbeatStream implements StreamObserver<HeartbeatResponse> {
   @Override
   public void onNext(HeartbeatResponse response) {
     response.getRevocationsList().forEach(onRevocation);
+
     Pending pending = bySequence.remove(response.getSequence());
     if (pending != null) {
       pending.timeout.cancel(false);
       pending.onResults.accept(response.getResultsList());
     }
+
     if (response.getDraining()) {
       close("the server is draining");
     }

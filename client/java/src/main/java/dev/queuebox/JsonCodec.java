@@ -53,6 +53,7 @@ final class JsonCodec<T> implements Codec<T> {
       throw new IllegalStateException(
           "QueueBox requires Jackson 2.15 or later, but found " + PackageVersion.VERSION);
     }
+
     var limits =
         StreamReadConstraints.builder().maxStringLength(Arguments.MAX_PAYLOAD_BYTES).build();
     var mapper = new ObjectMapper(JsonFactory.builder().streamReadConstraints(limits).build());
@@ -63,6 +64,7 @@ final class JsonCodec<T> implements Codec<T> {
     mapper
         .configOverride(BigDecimal.class)
         .setFormat(JsonFormat.Value.forShape(JsonFormat.Shape.STRING));
+
     var portable = new SimpleModule("queuebox");
     portable.addSerializer(
         LocalDateTime.class,
@@ -72,6 +74,7 @@ final class JsonCodec<T> implements Codec<T> {
         new FailingSerializer("a Timestamp would be cut to milliseconds; use toInstant()"));
     portable.addSerializer(
         Future.class, new FailingSerializer("a Future is not a value; wait for its result"));
+
     registerKotlin(mapper);
     return mapper
         .registerModules(

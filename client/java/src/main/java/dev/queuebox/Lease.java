@@ -59,10 +59,12 @@ final class Lease {
     token = claimed.getClaimToken();
     signal = new Signal(client.transport.callbacks);
     checkpoints = new Checkpoints(client.transport, this, message.getCheckpoint());
+
     durationMs = claimed.getLeaseRemainingMs();
     deadline = sent + durationMs;
     long now = Threads.now();
     confirmBy = now + durationMs;
+
     // The interval counts from the request, so after a long poll it has already passed.
     long delay = Math.min(firstRenewalMs(), Math.max(sent + durationMs / 3 - now, 100));
     nextRenewal = certain() ? now + Math.min(delay, (deadline - now) / 2) : now;
@@ -136,11 +138,13 @@ final class Lease {
     if (settled || loss != null) {
       return;
     }
+
     client.renewer.remove(this);
     if (committed(error)) {
       settled = true;
       return;
     }
+
     loss = error;
     signal.raise(CancelCause.LOST);
     // When the client closes, a committed transaction may not have been detected yet.
@@ -170,6 +174,7 @@ final class Lease {
       settled = true;
       client.renewer.remove(this);
     }
+
     // After a commit, the server refuses the worker's Retry. A span would show that as a failure.
     boolean traced = !(transactional && settlement instanceof Settlement.Retry);
     try (var span =
@@ -203,6 +208,7 @@ final class Lease {
       log.warn(
           "the result of {} was dropped, because it cannot be stored; see its last error", this);
     }
+
     return settleWhenRoom(settlement, 0)
         .exceptionallyCompose(
             thrown -> {
@@ -210,6 +216,7 @@ final class Lease {
               if (!held()) {
                 return CompletableFuture.failedFuture(error);
               }
+
               if (settlement instanceof Settlement.Complete complete
                   && error instanceof QueueBoxException e
                   && e.permanent()) {
@@ -221,6 +228,7 @@ final class Lease {
                   return settle(Settlement.forFailure(e.asInvalidFollowUp()));
                 }
               }
+
               log.warn(
                   "{} was rejected for {}; retrying the message: {}",
                   settlement.operation(),
@@ -248,6 +256,7 @@ final class Lease {
               if (!noRoom || retries == ROOM_RETRIES || !held()) {
                 return CompletableFuture.failedFuture(error);
               }
+
               if (retries == 0) {
                 log.warn("{} waits for room for its follow-ups: {}", this, error.getMessage());
               }

@@ -171,6 +171,7 @@ public final class NewMessage<T> {
     String home = options.getBatchQueue();
     boolean atHome = home.isEmpty() || home.equals(options.getQueue());
     long maxDelayMs = options.getMaxDelayMs();
+
     if (ordered && options.getOrderingKey().charAt(0) == 0x1D) {
       throw Errors.invalid(fieldPrefix + "ordering_key", "must not start with U+001D");
     } else if (!home.isEmpty() && options.getBatchKey().isEmpty()) {

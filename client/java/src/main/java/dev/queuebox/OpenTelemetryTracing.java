@@ -110,6 +110,7 @@ final class OpenTelemetryTracing implements Tracing, TextMapGetter<Message> {
       warn(e);
       return ActiveSpan.NONE;
     }
+
     Scope scope = span.makeCurrent();
     return new ActiveSpan() {
       @Override

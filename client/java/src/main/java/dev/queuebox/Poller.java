@@ -140,6 +140,7 @@ final class Poller {
         log.warn(
             "queue {} does not exist; waiting until it is created; check the queue name", queue);
       }
+
       while (stop.cause() == null) {
         dispatch(claim(Arguments.MAX_DURATION.toMillis()));
       }
@@ -260,6 +261,7 @@ final class Poller {
         kept.add(delivery);
         continue;
       }
+
       long delayMs = client.isolation.admit(delivery.lease.signal);
       if (delayMs == 0) {
         admitted.add(delivery);
@@ -289,6 +291,7 @@ final class Poller {
       delivery.skip(0);
       return;
     }
+
     if (delivery.route == null) {
       // During a rolling deployment, a newer worker may know the task.
       String task = delivery.lease.task();
@@ -302,6 +305,7 @@ final class Poller {
       delivery.skip(new Settlement.Unhandled(error));
       return;
     }
+
     try {
       dispatcher = Thread.currentThread();
       (worker.executor == null ? defaultPool : worker.executor).execute(delivery);
@@ -311,6 +315,7 @@ final class Poller {
         starter.schedule(() -> execute(delivery, retries - 1), 1, MILLISECONDS);
         return;
       }
+
       rejected = true;
       if (warnings.tryAcquire()) {
         log.warn("the executor rejected {}; releasing it: {}", delivery.lease, Errors.describe(e));

@@ -134,6 +134,7 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
   ByteString await(WaitMessageRequest.Builder request, Duration timeout) {
     long end = Threads.now() + Arguments.millis("timeout", timeout);
     request.setQueue(queue);
+
     while (true) {
       var response =
           transport.longPoll(
@@ -145,6 +146,7 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
       if (response.getFinished()) {
         return resultOf(response);
       }
+
       if (Threads.now() >= end) {
         throw Errors.local(
             Status.Code.DEADLINE_EXCEEDED,
@@ -156,6 +158,7 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
                 + " ms; check that a worker handles queue "
                 + queue);
       }
+
       // If the message is deleted, its idempotency key could refer to a new message.
       request.setMessageId(response.getMessageId()).clearIdempotencyKey();
       Threads.sleep(50); // A draining server responds without waiting.

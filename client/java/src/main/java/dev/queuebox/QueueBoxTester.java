@@ -155,6 +155,7 @@ public final class QueueBoxTester implements AutoCloseable {
             .putAllMetadata(request.getMetadataMap())
             .setCreateTime(Arguments.timestamp("create_time", Instant.now()))
             .setAttempt(attempt);
+
     if (!request.getBatchKey().isEmpty() && request.getBatchQueue().isEmpty()) {
       message.setBatchQueue(request.getQueue());
     }
@@ -165,6 +166,7 @@ public final class QueueBoxTester implements AutoCloseable {
           .setDeadCount(batchOutcome.dead())
           .setCancelledCount(batchOutcome.cancelled());
     }
+
     var claimed =
         ClaimedMessage.newBuilder()
             .setMessage(message)

@@ -77,6 +77,7 @@ final class Renewer {
     synchronized (this) {
       wakeTime = NEVER;
     }
+
     long now = Threads.now();
     long next = NEVER;
     var byQueue = new HashMap<String, List<Lease>>();
@@ -87,6 +88,7 @@ final class Renewer {
       if (!lease.held()) {
         continue;
       }
+
       // Renew slightly early, so that leases from different claims share a request.
       long early = lease.renewalFailures == 0 ? lease.firstRenewalMs() / 2 : 0;
       if (lease.nextRenewal <= now + early) {
@@ -97,9 +99,11 @@ final class Renewer {
           byQueue.computeIfAbsent(lease.queue(), queue -> new ArrayList<>()).add(lease);
         }
       }
+
       next =
           Math.min(next, Math.min(lease.nextRenewal, lease.transactional ? NEVER : lease.expiry()));
     }
+
     wakeBy(next);
     byQueue.values().forEach(due -> Lists.partition(due, Arguments.MAX_BATCH).forEach(this::send));
     if (byToken.isEmpty() && stream != null) {
@@ -112,6 +116,7 @@ final class Renewer {
     for (Lease lease : batch) {
       items.add(RenewItem.newBuilder().setMessageId(lease.id()).setClaimToken(lease.token).build());
     }
+
     String queue = batch.get(0).queue();
     long sent = Threads.now();
     Consumer<QueueBoxException> onFailure = error -> retry(batch, error);
@@ -126,12 +131,14 @@ final class Renewer {
           onFailure);
       return;
     }
+
     if (stream == null) {
       stream = new HeartbeatStream(transport, loop, this::onRevocation, this::onStreamClosed);
       // A ping needs no database, so its timeout soon ends a stream that a proxy holds back.
       long timeoutMs = Math.max(batch.get(0).durationMs / 4, 500);
       stream.send(HeartbeatRequest.newBuilder(), timeoutMs, results -> {}, error -> {});
     }
+
     stream.send(
         HeartbeatRequest.newBuilder().setQueue(queue).addAllRenewals(items),
         Lease.CALL_TIMEOUT_MS,
@@ -145,6 +152,7 @@ final class Renewer {
       retry(batch, Errors.badResponse("the wrong number of results"));
       return;
     }
+
     long percent = Threads.jitter(100); // One value for the batch keeps its leases together.
     for (int i = 0; i < batch.size(); i++) {
       Lease lease = batch.get(i);
@@ -157,15 +165,18 @@ final class Renewer {
         }
         continue;
       }
+
       RenewResponse renewed = results.get(i).getRenewed();
       if (!renewed.getLeaseCapped()) {
         lease.durationMs = renewed.getLeaseRemainingMs();
       }
       lease.deadline = sent + renewed.getLeaseRemainingMs();
       lease.renewalFailures = 0;
+
       long interval =
           streamed || lease.transactional ? lease.durationMs / 3 : lease.firstRenewalMs();
       schedule(lease, sent + interval * percent / 100);
+
       if (lease.held()) {
         wakeBy(lease.expiry());
         if (renewed.getCancelRequested()) {
@@ -182,6 +193,7 @@ final class Renewer {
     if (!locked && first.renewalFailures > 0) {
       transport.warnRetrying("BatchRenew", error);
     }
+
     long time =
         Threads.now()
             + (locked ? first.durationMs / 6 : first.retryDelayMs(first.renewalFailures, error));

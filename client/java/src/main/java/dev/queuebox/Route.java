@@ -46,6 +46,7 @@ record Route<T, R>(
       lease.signal.attach();
       @SuppressWarnings("unchecked") // The codec rejects a wrong type from middleware.
       R result = (R) call(job, 0);
+
       if (lease.transactional) {
         // The server refuses this retry after a commit. Complete would succeed after a rollback,
         // without the application's writes.
@@ -57,6 +58,7 @@ record Route<T, R>(
       return new Result(completion(job, result), null);
     } catch (Throwable failure) {
       Settlement settlement = Settlement.forFailure(failure);
+      // The shutdown may have caused the failure, so a release spares the message an attempt.
       boolean plainRetry = settlement instanceof Settlement.Retry retry && retry.delayMs() == null;
       if (lease.signal.cause() == CancelCause.SHUTDOWN && plainRetry) {
         settlement = new Settlement.Release(0);
@@ -68,13 +70,17 @@ record Route<T, R>(
     }
   }
 
-  /** A result that cannot be encoded must not repeat the work, unless it is the work itself. */
+  /**
+   * Returns the completion for a handler's result. A result that cannot be encoded is dropped, so
+   * that the work is not repeated. A result that is itself unfinished work fails the attempt.
+   */
   private Settlement completion(Job<T> job, R result) {
     boolean notRun =
         result instanceof Collection<?> items ? any(items, Route::hasNotRun) : hasNotRun(result);
     if (notRun) {
       throw unfinished(result, null);
     }
+
     try {
       return new Settlement.Complete(queue.encodeResult(result), job.followUps);
     } catch (QueueBoxException e) {
@@ -138,6 +144,7 @@ record Route<T, R>(
         }
       }
     }
+
     if (first != null) {
       throw first;
     }

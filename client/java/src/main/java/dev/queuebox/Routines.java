@@ -64,6 +64,7 @@ record Routines(Connection connection, Dialect dialect, String schema) {
     var arguments = new ArrayList<Object>();
     arguments.add(message.getQueue());
     arguments.add(message.getPayload().toByteArray());
+
     Map<String, Object> options = options(message);
     Map<String, Object> flow = flow(message);
     options.replaceAll(inherited::getOrDefault);
@@ -74,12 +75,14 @@ record Routines(Connection connection, Dialect dialect, String schema) {
     } else {
       options.putAll(flow);
     }
+
     if (dialect == Dialect.MYSQL) {
       options.values().removeIf(Objects::isNull);
       arguments.add(json(options));
     } else {
       options.values().forEach(v -> arguments.add(v instanceof Map<?, ?> map ? json(map) : v));
     }
+
     execute(
         switch (dialect) {
           case POSTGRES -> POSTGRES_ENQUEUE;
@@ -182,6 +185,7 @@ record Routines(Connection connection, Dialect dialect, String schema) {
           statement.setObject(i + 1, arguments.get(i));
         }
       }
+
       // Read every result, because mssql-jdbc throws an error only when it reaches it.
       boolean found = false;
       for (boolean rows = statement.execute();
@@ -197,6 +201,7 @@ record Routines(Connection connection, Dialect dialect, String schema) {
                 + " schema to their location: ";
         throw new SQLException(remedy + e.getMessage(), e.getSQLState(), e.getErrorCode(), e);
       }
+
       boolean invalid =
           switch (dialect) {
             case POSTGRES -> "22023".equals(e.getSQLState());
@@ -207,6 +212,7 @@ record Routines(Connection connection, Dialect dialect, String schema) {
       if (!invalid || !text.find()) {
         throw e;
       }
+
       String field = text.group(2).replace("delay", "delay_ms");
       // The driver's exception is not the cause, because its text can quote the arguments.
       throw Errors.invalid(field, "is invalid (" + text.group(1) + ")");

@@ -97,6 +97,7 @@ final class Settler {
       becomeIdle();
       return;
     }
+
     var slow = loop.schedule(this::becomeIdle, SLOW_CALL_MS, MILLISECONDS);
     send(
         batch,
@@ -112,6 +113,7 @@ final class Settler {
     for (Pending pending : batch) {
       request.addItems(pending.item);
     }
+
     transport.callAsync(
         WorkerServiceGrpc.getBatchSettleMethod(),
         request.build(),
@@ -132,6 +134,7 @@ final class Settler {
       onBatchFailure(batch, Errors.badResponse("the wrong number of results"));
       return;
     }
+
     for (int i = 0; i < batch.size(); i++) {
       SettleResult result = results.get(i);
       Outcome outcome = outcomeOf(result);

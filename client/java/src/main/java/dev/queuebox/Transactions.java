@@ -75,6 +75,7 @@ final class Transactions {
       recorder.complete(connection, lease, new Settlement.Complete(result, followUps));
       return;
     }
+
     Routines routines = routines(connection);
     try {
       lease.beginTransaction();

@@ -126,6 +126,7 @@ final class Transport {
     long end = Threads.now() + deadlineMs;
     boolean unknown = false;
     QueueBoxException cause = null;
+
     try {
       for (int failures = 0; ; failures++) {
         ManagedChannel used = channel;
@@ -137,10 +138,12 @@ final class Transport {
           if (!(e.temporary() || renewed) || e.reason().equals("INTERNAL") || cancelledByCaller()) {
             throw e;
           }
+
           // The timeout of an unsent retry must not hide why the earlier tries failed.
           if (cause == null || unknown || e.code() != Status.Code.DEADLINE_EXCEEDED) {
             cause = e;
           }
+
           long delay = Math.max(e.retryDelayMs, Threads.backoff(failures, 500));
           if ((unknown && !idempotent) || Threads.now() + delay >= end) {
             throw unavailable(cause, unknown);
@@ -187,6 +190,7 @@ final class Transport {
         if (now >= retryEnd) {
           throw unavailable(e, e.outcomeUnknown);
         }
+
         onRetry.accept(e);
         warnRetrying(method.getBareMethodName(), e);
         Threads.sleep(

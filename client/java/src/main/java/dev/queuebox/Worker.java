@@ -153,10 +153,12 @@ public final class Worker implements AutoCloseable {
       return new WorkerStatus(
           client.workers.contains(this) ? State.STOPPING : State.STOPPED, null, running);
     }
+
     QueueBoxException stuck = stuckError();
     if (stuck != null) {
       return new WorkerStatus(State.STUCK, stuck, running);
     }
+
     boolean answered = !pollers.isEmpty();
     for (Poller poller : pollers) {
       QueueBoxException outage = poller.claimer.outage;
@@ -244,6 +246,7 @@ public final class Worker implements AutoCloseable {
       } catch (InterruptedException e) {
         Thread.currentThread().interrupt();
       }
+
       if (failure != null) {
         Uninterruptibles.joinUninterruptibly(failureCallback);
       }
@@ -268,9 +271,11 @@ public final class Worker implements AutoCloseable {
         throw Errors.invalid("timeout", "is set for a handler that " + poller + " does not have");
       }
     }
+
     started = true;
     client.workers.add(this);
     log.info("worker {} started: {}", client.workerId, pollers);
+
     var supervisor = new Thread(this::supervise, "queuebox-worker");
     supervisor.setDaemon(false);
     supervisor.start();
@@ -359,6 +364,7 @@ public final class Worker implements AutoCloseable {
                   cause);
       log.error(
           "worker {} is stopping after a permanent error: {}", client.workerId, error.toString());
+
       failureCallback = new Thread(() -> onFailure.accept(error), "queuebox-failure");
       failureCallback.setDaemon(false);
       failure = error;
@@ -379,17 +385,20 @@ public final class Worker implements AutoCloseable {
       if (stopRequested.getCount() > 0) {
         pollers.forEach(Poller::start);
       }
+
       long intervalMs = scanIntervalMs();
       while (!Uninterruptibles.awaitUninterruptibly(stopRequested, intervalMs, MILLISECONDS)) {
         deliveries().forEach(Delivery::checkTimeout);
         reportStuck();
       }
+
       long start = Threads.now();
       log.info(
           "worker {} stopping; waiting up to {} ms for {} jobs",
           client.workerId,
           stopTimeoutMs,
           deliveries().count());
+
       awaitDeliveries(start + stopTimeoutMs * 8 / 10, delivery -> true);
       deliveries().forEach(Delivery::signalShutdown);
       awaitDeliveries(start + stopTimeoutMs * 9 / 10, delivery -> true);
@@ -417,6 +426,7 @@ public final class Worker implements AutoCloseable {
     boolean noThreads =
         pollers.stream().anyMatch(poller -> poller.starved(stopTimeoutMs))
             && pollers.stream().noneMatch(poller -> poller.progressing(stopTimeoutMs));
+
     for (Poller poller : pollers) {
       List<Lease> leases =
           poller.deliveries.stream()
@@ -443,12 +453,14 @@ public final class Worker implements AutoCloseable {
     if (stuck == reportedStuck) {
       return;
     }
+
     reportedStuck = stuck;
     if (stuck) {
       log.error("worker {} is stuck: {}", client.workerId, error.getMessage());
     } else {
       log.info("worker {} is no longer stuck", client.workerId);
     }
+
     // The chain keeps the calls in order.
     stuckCallback =
         stuckCallback

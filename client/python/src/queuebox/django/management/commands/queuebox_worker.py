@@ -33,16 +33,19 @@ class Command(BaseCommand):
                 f"TASKS[{alias!r}] only records tasks; use queuebox.django.testing.run_task, "
                 'or set its option "testing" to False'
             )
+
         queues = set(options["queue"] or backend.queues)
         if unknown := queues - backend.queues:
             raise CommandError(f"the QUEUES of TASKS[{alias!r}] lack {', '.join(sorted(unknown))}")
         if not known_tasks():
             raise CommandError("found no @task; define one in the tasks.py of an installed app")
+
         log = logging.getLogger("queuebox")
         if not log.hasHandlers():  # Django's default configuration covers only its own loggers.
             log.addHandler(handler := logging.StreamHandler())
             handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
             log.setLevel(logging.INFO if options["verbosity"] else logging.WARNING)
+
         connections.close_all()  # This thread makes no more queries.
         names = ("concurrency", "prefetch", "timeout", "stop_timeout")
         limits = {name: options[name] for name in names}

@@ -141,6 +141,7 @@ public final class QueueBoxWorker
         Binder.get(context.getEnvironment())
             .bind("spring.lifecycle.timeout-per-shutdown-phase", Duration.class)
             .orElse(Duration.ofSeconds(30));
+
     Worker created =
         client
             .worker()
@@ -154,6 +155,7 @@ public final class QueueBoxWorker
             .use(new ContextHolders(context))
             .use((job, next) -> SpringTransactions.isolate(next));
     context.getBeanProvider(Middleware.class).orderedStream().forEach(created::use);
+
     for (HandlerMethod handler : handlers) {
       Codec<Object> payloads = codecs.of(handler.payloadType);
       Codec<Object> results = codecs.of(handler.resultType);
@@ -162,6 +164,7 @@ public final class QueueBoxWorker
       if (options != null) {
         created.concurrency(queue, options.concurrency()).prefetch(queue, options.prefetch());
       }
+
       var target = handler.task.isEmpty() ? queue : queue.task(handler.task, payloads, results);
       created.handle(target, handler);
       if (handler.timeout != null) {

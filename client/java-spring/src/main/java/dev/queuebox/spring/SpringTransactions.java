@@ -59,6 +59,7 @@ final class SpringTransactions {
     if (!open()) {
       return none.get();
     }
+
     var guard = new Guard();
     register(guard);
     Connection connection = null;
@@ -69,6 +70,7 @@ final class SpringTransactions {
       if (connection.getAutoCommit()) {
         return none.get();
       }
+
       if (JPA && ordered) {
         EntityManagers.flush();
       }
