@@ -22,10 +22,12 @@ func ContentHash(m *NewMessage) [sha256.Size]byte {
 		number(int64(len(s)))
 		h.Write([]byte(s))
 	}
+
 	number(1) // version of this encoding
 	number(int64(len(m.Payload)))
 	h.Write(m.Payload)
 	text(m.ContentType)
+
 	number(int64(len(m.Attributes)))
 	keys := make([]string, 0, len(m.Attributes))
 	for k := range m.Attributes {
@@ -36,6 +38,7 @@ func ContentHash(m *NewMessage) [sha256.Size]byte {
 		text(k)
 		text(m.Attributes[k])
 	}
+
 	group := m.GroupKey
 	if m.GroupInherited {
 		group = ""
@@ -44,6 +47,7 @@ func ContentHash(m *NewMessage) [sha256.Size]byte {
 	if m.BatchInherited {
 		batch = BatchRef{}
 	}
+
 	text(m.OrderingKey)
 	text(group)
 	text(batch.Queue)
@@ -51,6 +55,7 @@ func ContentHash(m *NewMessage) [sha256.Size]byte {
 	text(m.AfterBatch)
 	number(int64(m.Priority))
 	number(int64(m.MaxAttempts))
+
 	var sum [sha256.Size]byte
 	h.Sum(sum[:0])
 	return sum

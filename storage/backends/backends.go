@@ -272,6 +272,7 @@ func sqliteConfig(c storage.Config) (sqlite.Config, error) {
 	if !ok {
 		return sqlite.Config{}, fmt.Errorf("%w: missing // after the scheme; use %s", ErrURL, sqliteForms)
 	}
+
 	rawPath, rawQuery, _ := strings.Cut(rest, "?")
 	path, err := url.PathUnescape(rawPath)
 	if err != nil {
@@ -280,6 +281,7 @@ func sqliteConfig(c storage.Config) (sqlite.Config, error) {
 	if path == "" || strings.Contains(path, ":memory:") {
 		return sqlite.Config{}, fmt.Errorf("%w: sqlite needs a file path; in-memory databases are not durable", ErrURL)
 	}
+
 	query, err := url.ParseQuery(rawQuery)
 	if err != nil {
 		return sqlite.Config{}, fmt.Errorf("%w: parameters: %w", ErrURL, err)
@@ -295,11 +297,13 @@ func sqliteConfig(c storage.Config) (sqlite.Config, error) {
 			return sqlite.Config{}, fmt.Errorf("%w: unknown parameter %q; SQLite supports only the \"synchronous\" parameter", ErrURL, key)
 		}
 	}
+
 	switch strings.ToUpper(query.Get("synchronous")) {
 	case "", "EXTRA", "FULL", "NORMAL", "OFF":
 	default:
 		return sqlite.Config{}, fmt.Errorf("%w: invalid synchronous value %q; use EXTRA, FULL, NORMAL or OFF", ErrURL, query.Get("synchronous"))
 	}
+
 	return sqlite.Config{
 		Path:                  path,
 		Share:                 c.Migrate,

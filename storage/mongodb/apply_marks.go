@@ -66,6 +66,7 @@ func (s *Store) finishMessages(ctx context.Context, found []*message, res *stora
 			}
 			return err
 		})
+
 		if errors.Is(err, storage.ErrQueueNotFound) {
 			finished = nil
 			var discarded bool
@@ -74,6 +75,7 @@ func (s *Store) finishMessages(ctx context.Context, found []*message, res *stora
 				done += len(refs)
 			}
 		}
+
 		errs = append(errs, stepError("finish", id, err))
 		if err == nil && len(finished) > 0 {
 			done += len(finished)
@@ -83,6 +85,7 @@ func (s *Store) finishMessages(ctx context.Context, found []*message, res *stora
 			}
 		}
 	}
+
 	return done, errors.Join(errs...)
 }
 

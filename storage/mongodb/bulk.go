@@ -22,6 +22,7 @@ func (s *Store) changeInBulk(
 		if err := t.load(q.Queue, core.Refs(seen), false); err != nil {
 			return err
 		}
+
 		var batch []*message
 		for i := range seen {
 			m := t.unlocked(seen[i].Ref)
@@ -34,6 +35,7 @@ func (s *Store) changeInBulk(
 			}
 		}
 		batch = batch[:core.Fit(batch, storage.MaxChange, core.TxBytes, func(m **message) int64 { return (*m).PayloadBytes })]
+
 		for _, m := range batch {
 			res.Changed = append(res.Changed, m.ref())
 		}
@@ -46,6 +48,7 @@ func (s *Store) changeInBulk(
 	if err != nil {
 		return storage.BulkResult{}, err
 	}
+
 	res.Ready = len(last.ready) > 0
 	if keys := last.delayed; len(keys) > 0 {
 		core.RetryPromotion(ctx, s.log, func() (locked bool, err error) {

@@ -50,26 +50,31 @@ func (k *claimer) run() error {
 	if err := k.replay(); err != nil {
 		return err
 	}
+
 	want := core.Wanted(k.p.Calls, k.res.Calls)
 	if want == 0 || k.q.Settings.Paused {
 		return nil
 	}
+
 	bucket := k.q.bucket(k.now)
 	replayed := k.commit
 	if err := k.makeReady(); err != nil {
 		return err
 	}
+
 	leased := int(k.q.Spans.count(stageLeased)) - k.lapsed
 	allowed, limit := core.Allow(want, k.q.Settings.MaxInFlight, leased, bucket, k.now)
 	selected, end, err := k.selectReady(allowed)
 	if err != nil {
 		return err
 	}
+
 	k.assign(selected)
 	if bucket.Rate > 0 && len(selected) > 0 {
 		bucket = bucket.Take(k.now, len(selected))
 		k.q.Bucket = bucket
 	}
+
 	k.res.More = k.res.More || !end
 	k.res.End = !k.res.More && k.res.Calls[len(k.res.Calls)-1].Status == storage.ClaimServed
 	if limit != storage.LimitNone && len(selected) == allowed && (!end || allowed > 0) {
@@ -80,6 +85,7 @@ func (k *claimer) run() error {
 			return err
 		}
 	}
+
 	if len(selected) < want || k.res.End {
 		k.res.NextReady, err = k.firstDue(stageDelayed, time.Time{})
 	}

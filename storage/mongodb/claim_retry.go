@@ -26,6 +26,7 @@ func (k *claimer) replay() error {
 	if err != nil {
 		return err
 	}
+
 	for _, r := range records {
 		i := slices.IndexFunc(k.p.Calls, func(c storage.ClaimCall) bool { return c.ClaimID == storage.ClaimID(r.ID.Key) })
 		out := &k.res.Calls[i]
@@ -33,10 +34,12 @@ func (k *claimer) replay() error {
 		if r.WorkerID != k.p.Calls[i].WorkerID {
 			continue
 		}
+
 		claims := core.DecodeClaims(k.q.Queue, r.Claims)
 		if err := k.load(k.q.Queue, core.Map(claims, heldRef), true); err != nil {
 			return err
 		}
+
 		out.Status = storage.ClaimReplayed
 		k.commit = true
 		for _, h := range claims {
@@ -44,6 +47,7 @@ func (k *claimer) replay() error {
 				out.Messages = append(out.Messages, k.deliver(m, storage.Claimed{Token: h.Token}))
 			}
 		}
+
 		if !r.Replayed && len(out.Messages) > 0 {
 			// While the original is not durable, this commit would not be confirmed either, and the flag
 			// would protect claims that no worker receives (C20). Outside a session, reads use the majority.
@@ -54,6 +58,7 @@ func (k *claimer) replay() error {
 			k.writes = append(k.writes, updateAll(k.q.Queue, []id[[]byte]{r.ID}, doc("$set", doc("replayed", true))))
 		}
 	}
+
 	return nil
 }
 

@@ -37,6 +37,7 @@ func (t *tx) correctTimes(q *queue) error {
 	if !q.Latest.After(limit) {
 		return nil // nothing to correct by the shard's clock; the caller used the clock of mongos
 	}
+
 	for _, e := range slices.Concat(q.Spans.of(stageWaiting), q.Spans.of(stageLeased), q.Spans.of(stageReady)) {
 		e.From = limit.Add(tick)
 		ahead := e.query(q.Queue, time.Time{})
@@ -50,6 +51,7 @@ func (t *tx) correctTimes(q *queue) error {
 		if err != nil {
 			return err
 		}
+
 		fit := core.Fit(found, maxDue, maxUpdateBytes, func(m **message) int64 { return (*m).PayloadBytes })
 		done = done && fit == len(found) && fit < maxDue
 		for _, m := range found[:fit] {
@@ -64,6 +66,7 @@ func (t *tx) correctTimes(q *queue) error {
 			}
 		}
 	}
+
 	if done {
 		q.Latest = t.now
 		t.commit = true

@@ -57,6 +57,7 @@ func (s *Store) countSpans(ctx context.Context, v view, st *stats) (err error) {
 	st.Ready = -v.Requeued
 	st.Blocked = -v.Displaced
 	st.LeaseExpired = v.Requeued + v.Displaced
+
 	for _, e := range v.Spans {
 		var due int64
 		switch e.Stage {
@@ -155,6 +156,7 @@ func (s *Store) countDue(ctx context.Context, v view, e span, until time.Time, s
 	if e.From.After(until) {
 		return 0, nil
 	}
+
 	limit := int64(st.limit)
 	early := e.query(v.Queue, until)
 	early.limit = int(min(e.Count, limit))
@@ -162,6 +164,7 @@ func (s *Store) countDue(ctx context.Context, v view, e span, until time.Time, s
 	if err != nil || due < limit {
 		return due, err
 	}
+
 	rest := e
 	rest.From = until.Truncate(time.Millisecond).Add(time.Millisecond)
 	late := rest.query(v.Queue, time.Time{})
@@ -171,6 +174,7 @@ func (s *Store) countDue(ctx context.Context, v view, e span, until time.Time, s
 	if err != nil || notDue < limit {
 		return max(e.Count-notDue, 0), err
 	}
+
 	st.Estimated |= storage.SetOf(statuses...)
 	early.skip = st.limit - 1
 	late.skip = st.limit - 1
@@ -182,6 +186,7 @@ func (s *Store) countDue(ctx context.Context, v view, e span, until time.Time, s
 	if to == nil {
 		return due, err
 	}
+
 	share := until.Sub(from.Due).Seconds() / to.Due.Sub(from.Due).Seconds()
 	return due + int64(share*float64(max(e.Count-2*limit, 0))), nil
 }
@@ -218,6 +223,7 @@ func (s *Store) countLeased(ctx context.Context, v view, e span, st *storage.Que
 	if err != nil {
 		return err
 	}
+
 	var groups []struct {
 		ID struct {
 			State storage.State
@@ -229,6 +235,7 @@ func (s *Store) countLeased(ctx context.Context, v view, e span, st *storage.Que
 	if err := cursor.All(ctx, &groups); err != nil {
 		return err
 	}
+
 	var marked, expired int64
 	for _, g := range groups {
 		switch {
@@ -240,6 +247,7 @@ func (s *Store) countLeased(ctx context.Context, v view, e span, st *storage.Que
 			expired += g.Count
 		}
 	}
+
 	// The span decides the total. A message that was claimed or settled since it was read would
 	// otherwise count twice or not at all.
 	st.Running += max(e.Count-marked-expired, 0)
@@ -247,6 +255,7 @@ func (s *Store) countLeased(ctx context.Context, v view, e span, st *storage.Que
 	if marked == 0 {
 		return nil
 	}
+
 	return each(ctx, s, all.where("state", storage.StateSettling), func(m *message) bool {
 		switch out := m.public(v, false); {
 		case out.State == storage.StateCompleted:

@@ -23,6 +23,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (stora
 			return storage.Queue{}, err
 		}
 	}
+
 	return s.changeQueue(ctx, "delete queue", name, func(t *tx, q *queue) error {
 		if !force {
 			for _, st := range []stage{stageDead, stageParked, stageWaiting, stageDeferred, stageDelayed, stageLeased, stageReady} {
@@ -30,6 +31,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (stora
 					return storage.ErrQueueNotEmpty
 				}
 			}
+
 			n, err := s.count(t.ctx, incomingOf(name, doc("$in", []string{taskIngest, taskRefused}), 1))
 			if err != nil {
 				return err
@@ -38,6 +40,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (stora
 				return storage.ErrQueueNotEmpty
 			}
 		}
+
 		q.Task = taskClear
 		q.At = t.now
 		t.commit = true
@@ -78,6 +81,7 @@ func (s *Store) clearPage(ctx context.Context, queue int64, limit int) (bool, er
 	if err != nil {
 		return false, err
 	}
+
 	var (
 		ids      []id[bson.RawValue]
 		progress bool
@@ -93,6 +97,7 @@ func (s *Store) clearPage(ctx context.Context, queue int64, limit int) (bool, er
 		}
 		members[home] = append(members[home], storage.Ref{QueueID: queue, Position: d.ID.Key.Int64()})
 	}
+
 	if len(ids) > 0 {
 		progress = true
 		_, err = s.collection.DeleteMany(ctx, byIDs(queue, ids...))
@@ -103,6 +108,7 @@ func (s *Store) clearPage(ctx context.Context, queue int64, limit int) (bool, er
 			errs = append(errs, s.discard(ctx, queue, page, &progress))
 		}
 	}
+
 	if len(found) > 0 && !progress {
 		errs = append(errs, errMessageLocked)
 	}

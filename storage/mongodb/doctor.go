@@ -126,6 +126,7 @@ func Diagnose(ctx context.Context, cfg Config) ([]storage.Finding, error) {
 	if err := CheckURL(cfg.URL); err != nil {
 		return nil, err
 	}
+
 	var (
 		s       *Store
 		startup doctor.Startup
@@ -135,12 +136,14 @@ func Diagnose(ctx context.Context, cfg Config) ([]storage.Finding, error) {
 			_ = s.disconnect(ctx)
 		}
 	}()
+
 	check := func(name string, run func(*Store, context.Context) ([]storage.Finding, error)) doctor.Check {
 		return doctor.Check{Name: name, Run: func(ctx context.Context) ([]storage.Finding, error) {
 			found, err := run(s, ctx)
 			return found, classify(name, err)
 		}}
 	}
+
 	return doctor.Run(ctx, []doctor.Check{
 		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
 			if s, err = connect(ctx, cfg, nil); err == nil {
@@ -267,6 +270,7 @@ func (s *Store) checkMaintenance(ctx context.Context) (found []storage.Finding, 
 	if state, schemaErr := s.inspectSchema(ctx); err != nil || schemaErr != nil || state.err() != nil {
 		return []storage.Finding{doctor.Skipped("the schema is not usable", "correct the schema and run doctor again")}, err
 	}
+
 	late := now.Add(-5 * time.Minute)
 	waitingBefore := func(end time.Time) doctor.Count {
 		q := tasks(taskIngest, 0, "at", doc("$lt", bson.Timestamp{T: uint32(end.Unix())}))
@@ -277,6 +281,7 @@ func (s *Store) checkMaintenance(ctx context.Context) (found []storage.Finding, 
 	if err != nil {
 		return nil, err
 	}
+
 	for _, c := range []struct {
 		query   query
 		finding storage.Finding
@@ -294,5 +299,6 @@ func (s *Store) checkMaintenance(ctx context.Context) (found []storage.Finding, 
 			found = append(found, c.finding)
 		}
 	}
+
 	return found, nil
 }

@@ -105,6 +105,7 @@ func (t *tx) keyOwners(messages []storage.NewMessage) (map[core.Key]core.KeyOwne
 			keys[m.QueueID] = append(keys[m.QueueID], m.IdempotencyKey)
 		}
 	}
+
 	owners := map[core.Key]core.KeyOwner{}
 	for id, names := range keys {
 		q := t.queues[id]
@@ -121,6 +122,7 @@ func (t *tx) keyOwners(messages []storage.NewMessage) (map[core.Key]core.KeyOwne
 			return nil, err
 		}
 	}
+
 	return owners, nil
 }
 
@@ -158,6 +160,7 @@ func (t *tx) insert(n *storage.NewMessage) *message {
 		MaxAttempts: n.MaxAttempts, ExpireTime: n.ExpireTime.Truncate(tick),
 		OrderingKey: n.OrderingKey, GroupKey: n.GroupKey, InGroup: n.InGroup(),
 	}
+
 	if n.Replaces() && m.ordered() {
 		m.Superseding = true
 		m.RefusedBefore = math.MaxInt64
@@ -169,6 +172,7 @@ func (t *tx) insert(n *storage.NewMessage) *message {
 	if n.IdempotencyKey != "" {
 		m.ContentHash = n.ContentHash[:]
 	}
+
 	m.schedule(core.Later(q.Now.Add(ceil(n.Delay)), ceilTime(n.AvailableTime)), q.Now)
 	if m.ordered() || n.AfterBatch != "" {
 		m.park()
@@ -176,6 +180,7 @@ func (t *tx) insert(n *storage.NewMessage) *message {
 	if n.BatchInherited && n.Batch.Key != "" && t.records[keyOfBatch(n.Batch)].Cancelled {
 		m.finish(q, storage.StateCancelled, storage.DeadReasonNone, q.Now)
 	}
+
 	t.add(m)
 	return m
 }

@@ -15,10 +15,12 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	if err != nil {
 		return storage.Explanation{}, classify("explain", err)
 	}
+
 	x := storage.Explanation{
 		Message: m.public(v, false), Now: v.now, Paused: v.Settings.Paused, Settling: m.Mark != nil, Parked: m.blocked(),
 		CancelRequested: m.mustStop(), LastAttempt: !m.finished() && m.lastAttempt(),
 	}
+
 	bucket := v.bucket(v.now)
 	x.RateLimit = bucket.Rate > 0 && bucket.Tokens(v.now) < 1
 	if limit := int64(v.Settings.MaxInFlight); limit > 0 && v.Spans.count(stageLeased) >= limit {
@@ -26,6 +28,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		lapsed, err = s.count(ctx, v.Spans.of(stageLeased)[0].query(v.Queue, v.now).where("state", storage.StateProcessing))
 		x.InFlightLimit = v.Spans.count(stageLeased)-lapsed >= limit
 	}
+
 	switch {
 	case err != nil, x.Parked && !m.ordered(), m.Stage == stageWaiting:
 	case x.Parked:
@@ -40,6 +43,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	if err != nil {
 		return storage.Explanation{}, classify("explain", err)
 	}
+
 	return x, nil
 }
 

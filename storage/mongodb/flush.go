@@ -24,11 +24,13 @@ func (t *tx) flush(final bool) error {
 			}
 		}
 	}
+
 	inserts, updates, deletes, err := t.changes()
 	if err != nil {
 		return err
 	}
 	t.commit = t.commit || len(inserts)+len(updates)+len(deletes)+len(t.writes) > 0
+
 	checked := core.Map(t.checks, func(m *message) id[int64] { return m.ID })
 	// Keep writes of the same type together, because the driver combines only consecutive writes of
 	// one type into a single command.
@@ -36,12 +38,14 @@ func (t *tx) flush(final bool) error {
 	t.written = append(t.written, checked...)
 	t.checks = nil
 	t.writes = nil
+
 	if final && t.commit {
 		for _, q := range t.queues {
 			writes = append(writes, q.update())
 		}
 		writes = append(writes, t.checkFences()...)
 	}
+
 	if len(writes) > 0 {
 		_, err = t.store.collection.BulkWrite(t.ctx, writes, options.BulkWrite().SetOrdered(true))
 	}
@@ -136,6 +140,7 @@ func (t *tx) changes() (inserts []*message, updates, deletes []mongo.WriteModel,
 		}
 		t.recount(m)
 	}
+
 	for queue, ids := range removed {
 		deletes = append(deletes, deleteAll(queue, ids))
 	}
@@ -193,6 +198,7 @@ func diff(old, m *message) (u *update, key string, err error) {
 	if err != nil {
 		return nil, "", err
 	}
+
 	u = &update{queue: m.Queue, ids: []id[int64]{m.ID}}
 	var changed []byte
 	for _, field := range after {
@@ -210,10 +216,12 @@ func diff(old, m *message) (u *update, key string, err error) {
 			before = slices.Delete(before, i, i+1)
 		}
 	}
+
 	for _, field := range before {
 		u.unset = append(u.unset, bson.E{Key: field.Key(), Value: true})
 		changed = append(changed, field.Key()...)
 	}
+
 	if len(changed) == 0 {
 		return nil, "", nil
 	}

@@ -67,10 +67,12 @@ func (t *tx) updateGroups() error {
 			known[k] = append(known[k], m)
 		}
 	}
+
 	ids := map[int64][]id[string]{}
 	for _, k := range t.groups.Keys() {
 		ids[k.QueueID] = append(ids[k.QueueID], groupID(k.QueueID, strings.TrimPrefix(k.Name, storage.GroupPrefix)))
 	}
+
 	for _, queue := range slices.Sorted(maps.Keys(ids)) {
 		found, err := findIDs[group](t.ctx, t.store, queue, ids[queue], false)
 		if err != nil {
@@ -80,6 +82,7 @@ func (t *tx) updateGroups() error {
 		for _, g := range found {
 			stored[g.ID] = g
 		}
+
 		q := t.queues[queue]
 		limits := q.Settings.GroupLimits()
 		for _, k := range ids[queue] {
@@ -89,6 +92,7 @@ func (t *tx) updateGroups() error {
 			}
 		}
 	}
+
 	return nil
 }
 

@@ -262,6 +262,7 @@ func (d *ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming
 			res.Left = true
 			continue
 		}
+
 		for batch := range slices.Chunk(core.Map(indexes, func(i int) storage.Incoming { return rows[i] }), maintenanceBatch) {
 			last, part, err := d.moveRows(ctx, batch, true)
 			if errors.Is(err, errShardDown) {
@@ -275,6 +276,7 @@ func (d *ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming
 				d.err = errors.Join(d.err, stepError("ingest", id, err))
 				break
 			}
+
 			for _, queue := range last.ready {
 				// Promoting a new message says nothing about when it is due.
 				if queue != id || len(last.due) > 0 || part.Inserted == 0 {
@@ -285,6 +287,7 @@ func (d *ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming
 			res.Left = res.Left || part.Left
 		}
 	}
+
 	return res, nil
 }
 
@@ -348,6 +351,7 @@ func (g *ingestion) run(documents []*incoming, rows []storage.Incoming) (err err
 	for _, r := range rows {
 		batches[r.Row] = r.Batch
 	}
+
 	var (
 		valid    []*incoming
 		messages []storage.NewMessage
@@ -365,17 +369,20 @@ func (g *ingestion) run(documents []*incoming, rows []storage.Incoming) (err err
 		valid = append(valid, in)
 		messages = append(messages, n)
 	}
+
 	if g.owners, err = g.keyOwners(messages); err != nil {
 		return err
 	}
 	if err := g.loadBatches(namedBatches(messages)); err != nil {
 		return err
 	}
+
 	for i, in := range valid {
 		if err := g.move(in, &messages[i]); err != nil {
 			return err
 		}
 	}
+
 	return g.finish()
 }
 
@@ -396,6 +403,7 @@ func (g *ingestion) move(in *incoming, n *storage.NewMessage) error {
 		g.res.DuplicateQueues = append(g.res.DuplicateQueues, g.q.Queue)
 		return nil
 	}
+
 	status, err := g.batchRefusal(n, g.known)
 	if err != nil {
 		return err
@@ -404,6 +412,7 @@ func (g *ingestion) move(in *incoming, n *storage.NewMessage) error {
 		g.refuse(in, core.RefusalReason(status).Reason)
 		return nil
 	}
+
 	g.moved = append(g.moved, in.ID)
 	m := g.insert(in, n)
 	if plan.Reused {
@@ -415,6 +424,7 @@ func (g *ingestion) move(in *incoming, n *storage.NewMessage) error {
 		g.res.ReusedQueues = append(g.res.ReusedQueues, g.q.Queue)
 		return nil
 	}
+
 	if !plan.Reused {
 		g.owners[k] = m.owner(g.q)
 	}
@@ -492,6 +502,7 @@ func (d *ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incomi
 		if missing {
 			lock = catalogID // excludes CreateQueue, which retries the refused messages that it finds
 		}
+
 		err := d.transact(ctx, "ingest: refuse", []int64{lock}, func(t *tx) error {
 			marked = 0
 			if missing {
@@ -499,6 +510,7 @@ func (d *ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incomi
 					return err
 				}
 			}
+
 			filter := waitingRows(batch)
 			if !missing && !slices.ContainsFunc(batch, func(r storage.Incoming) bool { return r.Replaced }) {
 				// The reason may be the payload, which a row that was replaced since its listing does not need.
@@ -515,6 +527,7 @@ func (d *ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incomi
 		if err != nil {
 			return n, err
 		}
+
 		n += int(marked)
 	}
 	return n, nil

@@ -78,10 +78,12 @@ func (l listing) window(f *core.Prefilter, w *core.Window) query {
 	if len(w.Positions) > 0 {
 		return query{index: indexID, filter: byIDs(queue, core.Map(w.Positions, at)...)}
 	}
+
 	direction := -1
 	if w.OldestFirst {
 		direction = 1
 	}
+
 	var (
 		stages   []stage
 		selected int64
@@ -94,12 +96,14 @@ func (l listing) window(f *core.Prefilter, w *core.Window) query {
 	for _, st := range stages {
 		selected += l.view.Spans.count(st)
 	}
+
 	// If the stages hold a small part of the queue, read only those and sort the result. That is
 	// cheaper than scanning the whole queue in position order.
 	if selected <= maxSorted && selected*4 < l.messages() {
 		filter := doc("queue", queue, "stage", doc("$in", stages), "_id.key", doc("$gt", w.After, "$lt", w.Before))
 		return query{index: indexWork, filter: filter, sort: doc("_id.key", direction)}
 	}
+
 	filter := doc("queue", queue, "_id", doc("$gt", at(w.After), "$lt", at(w.Before)))
 	return query{index: indexID, filter: filter, sort: doc("_id", direction)}
 }
@@ -135,12 +139,14 @@ func prefilter(f *core.Prefilter, now time.Time) []bson.D {
 			statuses = append(statuses, mayHaveStatus(status, now))
 		}
 	}
+
 	all := []bson.D{doc("$or", statuses)}
 	add := func(applies bool, field string, condition any) {
 		if applies {
 			all = append(all, doc(field, condition))
 		}
 	}
+
 	add(f.OrderingKey != "", "orderingKey", f.OrderingKey)
 	add(f.GroupKey != "", "groupKey", f.GroupKey)
 	inName := bson.Regex{Pattern: regexp.QuoteMeta(f.InFlow)}
@@ -153,6 +159,7 @@ func prefilter(f *core.Prefilter, now time.Time) []bson.D {
 	add(!f.MaxCreateTime.IsZero(), "createTime", doc("$lt", f.MaxCreateTime))
 	add(!f.MinFinishTime.IsZero(), "finishTime", doc("$gte", f.MinFinishTime))
 	add(!f.MaxFinishTime.IsZero(), "finishTime", doc("$lt", f.MaxFinishTime))
+
 	// A JSON text with a backslash may spell an attribute in another way.
 	const orEscape = `|\\`
 	for _, text := range f.AttributeTexts() {
@@ -168,6 +175,7 @@ func prefilter(f *core.Prefilter, now time.Time) []bson.D {
 			doc("attributes", bson.Regex{Pattern: pattern.Pattern + orEscape, Options: "i"}),
 		})
 	}
+
 	return all
 }
 

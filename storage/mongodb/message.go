@@ -101,6 +101,7 @@ func (m *message) index() {
 	m.Role = m.role()
 	m.Precedence = m.precedence()
 	m.Timed = m.Stage == stageDelayed || (m.Stage == stageLeased && m.Priority > 0)
+
 	m.Rank = 0
 	m.Due = m.ReadyTime
 	switch {
@@ -113,6 +114,7 @@ func (m *message) index() {
 	case m.Stage == stageDeferred && m.Attempt > 0:
 		m.Rank = rankRetrying
 	}
+
 	switch {
 	case m.State == storage.StateSettling:
 	case m.State == storage.StateProcessing && (m.CancelRequested || m.lastAttempt() || m.InGroup):
@@ -282,6 +284,7 @@ func (m *message) terminate(q *queue, now time.Time) storage.SweptMessage {
 func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) core.Record {
 	rec := core.Record{Action: it.Action, SettleTime: at}
 	rec.Outcome, rec.DeadReason = core.Decide(it.Action, m.attempt(at))
+
 	failed := it.Action == storage.ActionRetry || it.Action == storage.ActionDeadLetter
 	if failed {
 		m.recordFailure(storage.AttemptOutcome(it.Action), at, it.Error)
@@ -294,6 +297,7 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		m.Result = it.Result
 		m.Checkpoint = nil
 	}
+
 	delay := max(it.Delay, 0)
 	switch {
 	case rec.Outcome == storage.OutcomeReleased:
@@ -310,6 +314,7 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		// Until then, each read of the message recomputes the delay and must get the same value.
 		delay = q.Settings.Retry.Backoff(m.Attempt, float64(binary.BigEndian.Uint32(m.Token))/(1<<32))
 	}
+
 	rec.AvailableTime = at.Add(delay.Truncate(tick))
 	if delay < tick {
 		m.release(now, now)
@@ -364,6 +369,7 @@ func (m *message) public(v view, payload bool) storage.Message {
 		visible.recordLapse(v.queue)
 		m = &visible
 	}
+
 	out := storage.Message{
 		Ref: m.ref(), IdempotencyKey: m.IdempotencyKey, Payload: m.Payload, PayloadBytes: m.PayloadBytes,
 		Priority: m.Priority, State: m.State, Progress: m.Progress, InheritsLimit: m.InheritsLimit,
@@ -375,6 +381,7 @@ func (m *message) public(v view, payload bool) storage.Message {
 	if m.State == storage.StatePending {
 		out.MaxAttempts = m.nextLimit(v.queue)
 	}
+
 	// Decoding cannot fail, because the attributes and metadata were validated before being stored.
 	_ = encoded(m.ContentType, m.Attributes, m.Metadata).DecodeInto(&out)
 	out.OrderingKey = m.OrderingKey
@@ -384,6 +391,7 @@ func (m *message) public(v view, payload bool) storage.Message {
 	if payload && len(m.Checkpoint) > 0 {
 		out.Checkpoint = m.Checkpoint
 	}
+
 	return core.WithPayload(out, payload)
 }
 

@@ -121,11 +121,13 @@ func (t *tx) updateHeads() error {
 	if len(t.keys) == 0 {
 		return nil
 	}
+
 	if flush {
 		if err := t.flush(false); err != nil {
 			return err
 		}
 	}
+
 	keys := slices.SortedFunc(maps.Keys(t.keys), core.CompareKeys)
 	names := map[int64][]string{}
 	for _, k := range keys {
@@ -140,6 +142,7 @@ func (t *tx) updateHeads() error {
 			return err
 		}
 	}
+
 	resumed, err := t.resumeReplacing()
 	if err != nil {
 		return err
@@ -147,6 +150,7 @@ func (t *tx) updateHeads() error {
 	if resumed {
 		return t.updateHeads() // the messages that were just loaded may have been cancelled
 	}
+
 	members := map[core.Key][]*message{}
 	for _, m := range t.order {
 		if m.Slot != "" && !m.removed {
@@ -159,6 +163,7 @@ func (t *tx) updateHeads() error {
 			t.requestRepair(k, retry)
 		}
 	}
+
 	clear(t.keys)
 	return nil
 }
@@ -187,6 +192,7 @@ func (t *tx) updateHead(q *queue, members []*message) (retry time.Time) {
 			m.Slot = ""
 		}
 	}
+
 	switch {
 	case next == nil, next.Superseding, head != nil && head.ID.Key < next.ID.Key, head == nil && blocker != nil && blocker.ID.Key < next.ID.Key:
 		return retry
@@ -206,6 +212,7 @@ func (t *tx) updateHead(q *queue, members []*message) (retry time.Time) {
 		}
 		head.park()
 	}
+
 	if t.locked[next.ID] {
 		return q.Now
 	}

@@ -15,12 +15,14 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res
 	if res.Now, err = s.Now(ctx); err != nil {
 		return res, err
 	}
+
 	first := map[int32]storage.FirstReady{}
 	below := map[int32]time.Time{}
 	for _, c := range p.Below {
 		first[c.Priority] = storage.FirstReady{Priority: c.Priority}
 		below[c.Priority] = c.ReadyTime
 	}
+
 	visit := func(m *message) bool {
 		f, known := first[m.Priority]
 		cursor, limited := below[m.Priority]
@@ -33,15 +35,18 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res
 			f.ReadyTime = m.ReadyTime
 			f.Position = m.ID.Key
 		}
+
 		if known || len(first) < len(p.Below)+core.MaxProbedPriorities {
 			first[m.Priority] = f
 		}
 		return true
 	}
+
 	q, err := s.readQueue(ctx, p.QueueID)
 	if err == nil {
 		err = s.eachClaimable(ctx, view{q, res.Now}, visit)
 	}
+
 	for _, f := range first {
 		res.Priorities = append(res.Priorities, f)
 	}

@@ -19,6 +19,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		if t.queues[catalogID] == nil {
 			return storage.ErrNoSchema
 		}
+
 		existing, err := findOne[queue](t.ctx, s, tasks(taskQueue, 1, "at", name))
 		if err != nil {
 			return err
@@ -26,6 +27,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		if existing != nil {
 			return storage.ErrQueueExists
 		}
+
 		if maxQueues > 0 {
 			n, err := s.count(t.ctx, tasks(taskQueue, 0))
 			if err != nil {
@@ -35,6 +37,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 				return storage.ErrQueueLimit
 			}
 		}
+
 		q := &queue{ID: queueID(id), Queue: id, Task: taskQueue, At: name, Name: name, Version: id, CreateTime: t.now, Settings: settings}
 		out = q.public()
 		t.writes = append(t.writes, mongo.NewInsertOneModel().SetDocument(q))
@@ -43,6 +46,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 	if err != nil {
 		return storage.Queue{}, err
 	}
+
 	return out, nil
 }
 

@@ -38,6 +38,7 @@ func each[T any](ctx context.Context, s *Store, q query, visit func(*T) bool) er
 		// With a batch size above the limit, the server closes the cursor in its first response.
 		o.SetLimit(int64(q.limit)).SetSkip(int64(q.skip)).SetBatchSize(int32(q.limit + 1))
 	}
+
 	switch {
 	case q.fields != nil:
 		o.SetProjection(q.fields)
@@ -47,11 +48,13 @@ func each[T any](ctx context.Context, s *Store, q query, visit func(*T) bool) er
 	default:
 		o.SetProjection(doc("payload", 0, "result", 0))
 	}
+
 	cursor, err := s.collection.Find(ctx, q.filter, o)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = cursor.Close(ctx) }()
+
 	for cursor.Next(ctx) {
 		d := new(T)
 		if err := cursor.Decode(d); err != nil || !visit(d) {

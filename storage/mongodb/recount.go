@@ -44,10 +44,12 @@ func (s *Store) findMiscount(ctx context.Context, id int64) (*miscount, error) {
 	}
 	defer session.EndSession(ctx)
 	ctx = mongo.NewSessionContext(ctx, session)
+
 	q, err := s.readQueue(ctx, id)
 	if err != nil {
 		return nil, ignoreDeleted(err)
 	}
+
 	m := &miscount{stored: q}
 	undeliverable := doc("$and", bson.A{"$at", doc("$lte", bson.A{"$at", q.Latest})})
 	processing := doc("$toInt", doc("$eq", bson.A{"$state", storage.StateProcessing}))
@@ -65,6 +67,7 @@ func (s *Store) findMiscount(ctx context.Context, id int64) (*miscount, error) {
 		}
 		m.tallies = append(m.tallies, found...)
 	}
+
 	c := *q
 	c.Spans = slices.Clone(q.Spans)
 	m.correct(&c)

@@ -96,15 +96,18 @@ func (s *Store) findMiscountedBatches(ctx context.Context) (homes []miscountedHo
 	}
 	defer session.EndSession(ctx)
 	ctx = mongo.NewSessionContext(ctx, session)
+
 	queues, err := find[queue](ctx, s, tasks(taskQueue, 0))
 	if err != nil {
 		return nil, err
 	}
+
 	counts := batchCounts{}
 	live := []stage{stageDead, stageParked, stageWaiting, stageDeferred, stageDelayed, stageLeased, stageReady}
 	if err := s.eachInBatch(ctx, doc("$in", live), counts.add); err != nil {
 		return nil, err
 	}
+
 	for _, q := range queues {
 		wrong, err := s.compareBatches(ctx, q, counts)
 		if err != nil {
@@ -114,6 +117,7 @@ func (s *Store) findMiscountedBatches(ctx context.Context) (homes []miscountedHo
 			homes = append(homes, miscountedHome{queue: q, batches: wrong})
 		}
 	}
+
 	if len(homes) == 0 {
 		return nil, nil
 	}
@@ -129,6 +133,7 @@ func (s *Store) compareBatches(ctx context.Context, q *queue, counts batchCounts
 		b := r.State
 		c := counts.of(k)
 		delete(counts, k)
+
 		m := miscountedBatch{key: k, stored: b, counted: c}
 		switch {
 		case c.Unfinished != b.Unfinished, c.Callbacks != b.Callbacks, c.Strict != b.Strict, c.Holds != b.Holds:
@@ -141,6 +146,7 @@ func (s *Store) compareBatches(ctx context.Context, q *queue, counts batchCounts
 	if err != nil {
 		return nil, err
 	}
+
 	// Only the removal of an incoming member wakes these.
 	for _, m := range asleep {
 		n, err := s.count(ctx, membersOf(q.Name, m.key.Name, &m.stored, 1))
@@ -151,6 +157,7 @@ func (s *Store) compareBatches(ctx context.Context, q *queue, counts batchCounts
 			wrong = append(wrong, m)
 		}
 	}
+
 	for k, c := range counts {
 		if k.QueueID == q.Queue {
 			wrong = append(wrong, miscountedBatch{key: k, counted: c})

@@ -42,6 +42,7 @@ func (t *tx) supersede(m *message) error {
 	if err != nil {
 		return err
 	}
+
 	var pending []core.Replaced
 	for _, old := range older {
 		// A settlement mark decides what becomes of the message, so ApplyMarks must apply it first.
@@ -56,11 +57,13 @@ func (t *tx) supersede(m *message) error {
 		}
 		old.yieldTo(q, m)
 	}
+
 	r := core.Replace(storage.Flow(m.Flow), m.ReadyTime, q.Now, pending)
 	m.Flow = flow(r.Flow)
 	m.ReadyTime = r.ReadyTime
 	m.keepsPlace = r.KeepsPlace
 	m.cancelled = len(pending)
+
 	err = t.supersedeRefused(q, m)
 	m.Superseding = left || m.RefusedBefore != 0
 	return err

@@ -78,11 +78,13 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 		if !q.Spans.due(st, until) {
 			return nil
 		}
+
 		e := &q.Spans.of(st)[0]
 		all := e.query(q.Queue, time.Time{})
 		from := e.From
 		var size int64
 		all.limit = limit + 1
+
 		next := func(due time.Time, bytes int64) step {
 			if due.After(until) {
 				return stop
@@ -95,6 +97,7 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 			batch.Rows++
 			return take
 		}
+
 		var (
 			ids []id[[]byte]
 			err error
@@ -114,6 +117,7 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 				return result
 			})
 		}
+
 		t.commit = !e.From.Equal(from) // save the advanced e.From, or searchExpired would keep returning this queue
 		t.deleteRecords(q, st, ids)
 		return err
@@ -121,5 +125,6 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 	if err != nil {
 		return core.DeletedBatch{}, ignoreDeleted(err)
 	}
+
 	return batch, nil
 }

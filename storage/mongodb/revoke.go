@@ -14,11 +14,13 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (res storage
 		if m.State != storage.StateProcessing || !m.ClaimTime.Equal(p.ClaimTime) || !t.fence(m) {
 			return
 		}
+
 		rec := core.Record{Action: storage.ActionRevoke, SettleTime: t.now}
 		rec.Outcome, rec.DeadReason = core.DecideRevoke(p.Refund, m.attempt(t.now))
 		res.Revoked = true
 		res.WorkerID = m.WorkerID
 		res.Ready = rec.Outcome == storage.OutcomeReleased
+
 		m.recordFailure(storage.AttemptRevoked, t.now, "")
 		token := storage.Token(m.Token)
 		if p.Refund {
@@ -34,10 +36,12 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (res storage
 	if err != nil {
 		return storage.RevokeResult{}, err
 	}
+
 	if !res.Revoked {
 		res.Message, err = s.GetMessage(ctx, p.Ref, false) // read it again: the transaction did not load its Result field
 		return res, err
 	}
+
 	res.Message = t.messages[messageID(p.Ref)].public(view{t.queues[p.Ref.QueueID], t.now}, false)
 	res.Ready = res.Ready || len(t.ready) > 0
 	return res, nil

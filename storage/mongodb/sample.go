@@ -35,6 +35,7 @@ func (s *Store) sample(ctx context.Context, q *queue, p storage.SampleParams, ou
 		if e.Stage < stageDeferred || (e.Stage < stageLeased && p.Keys == 0) {
 			continue
 		}
+
 		more := e.Count > int64(p.Rows)
 		if e.Stage == stageReady {
 			pages++
@@ -45,6 +46,7 @@ func (s *Store) sample(ctx context.Context, q *queue, p storage.SampleParams, ou
 			out.MoreReady = out.MoreReady || more
 		}
 		out.MoreLeased = out.MoreLeased || (more && e.Stage == stageLeased)
+
 		page := e.query(q.Queue, time.Time{})
 		page.limit = p.Rows
 		err := each(ctx, s, page, func(m *message) bool {
@@ -58,6 +60,7 @@ func (s *Store) sample(ctx context.Context, q *queue, p storage.SampleParams, ou
 			return nil, err
 		}
 	}
+
 	if p.Keys == 0 || q.Spans.count(stageParked) == 0 {
 		return messages, nil
 	}

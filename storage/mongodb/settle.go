@@ -38,6 +38,7 @@ func (d claimDriver) fenced(
 			return nil, now, err
 		}
 	}
+
 	for groups := slices.Collect(maps.Values(byQueue(claims, heldRef))); len(groups) > 0; groups = groups[1:] {
 		var last *tx
 		indexes, fit := groups[0], 0
@@ -47,12 +48,14 @@ func (d claimDriver) fenced(
 			if err := t.load(id, core.Map(indexes, func(i int) storage.Ref { return claims[i].Ref }), false); err != nil {
 				return err
 			}
+
 			fit = core.Fit(indexes, len(indexes), maxUpdateBytes, func(i *int) int64 {
 				if m := t.messages[messageID(claims[*i].Ref)]; m != nil {
 					return m.PayloadBytes
 				}
 				return 0
 			})
+
 			for _, i := range indexes {
 				refuse(i, 0, 0)
 			}
@@ -69,6 +72,7 @@ func (d claimDriver) fenced(
 			}
 			return nil
 		})
+
 		switch {
 		case failure == nil:
 			ready = append(ready, last.ready...)
@@ -89,6 +93,7 @@ func (d claimDriver) fenced(
 		default:
 			return nil, now, failure
 		}
+
 		for _, i := range indexes {
 			refuse(i, 0, 0)
 			if !errors.Is(failure, storage.ErrQueueNotFound) {
@@ -96,6 +101,7 @@ func (d claimDriver) fenced(
 			}
 		}
 	}
+
 	if now.IsZero() {
 		return nil, now, err
 	}
@@ -123,6 +129,7 @@ func (d claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, _ 
 		if err := t.load(own, []storage.Ref{it.Ref}, false); err != nil {
 			return err
 		}
+
 		m := t.unlocked(it.Ref)
 		out := &res.Items[0]
 		if !t.queues[own].exists() || !m.claimedWith(it.Token) {
@@ -132,9 +139,11 @@ func (d claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, _ 
 			*out = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 			return nil
 		}
+
 		if *out, err = t.settle(t.queues[own], m, it); err != nil {
 			return err
 		}
+
 		plan, refused, err := t.enqueue(it.FollowUps)
 		if err != nil {
 			return err
@@ -149,6 +158,7 @@ func (d claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, _ 
 	if err != nil {
 		return storage.SettleResult{}, err
 	}
+
 	res.Ready = last.ready
 	return res, nil
 }

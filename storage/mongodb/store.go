@@ -99,10 +99,12 @@ func connect(ctx context.Context, cfg Config, extra *options.ClientOptions) (*St
 	if err != nil {
 		return nil, err
 	}
+
 	client, err := newClient(cfg, options.MergeClientOptions(o, extra))
 	if err != nil {
 		return nil, fmt.Errorf("mongodb: connect: %w", describe(err))
 	}
+
 	s := &Store{
 		client: client, collection: client.Database(u.database).Collection(collectionName), appName: appNamePrefix(u.database), startup: u.unsafe,
 		log: cfg.Log(), turns: turns{queues: map[int64]*turn{}}, pacing: turns{queues: map[int64]*turn{}},
@@ -119,6 +121,7 @@ func connect(ctx context.Context, cfg Config, extra *options.ClientOptions) (*St
 		Search: s.searchExpired,
 		Delete: s.deleteExpired,
 	}
+
 	if err := s.checkServer(ctx); err != nil {
 		return nil, errors.Join(classify("connect", explainTopology(ctx, o, err)), s.disconnect(ctx))
 	}

@@ -28,6 +28,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 	if res.Now, err = s.Now(ctx); err != nil {
 		return res, err
 	}
+
 	limit := min(max(p.Limit, 1), maintenanceBatch)
 	due := doc("wake", doc("$lte", res.Now))
 	// One query finds both the work that is due and the time of the next.
@@ -39,6 +40,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 		res.NextWake = found[i].Wake
 		found = found[:i]
 	}
+
 	full := len(found) == limit
 	var (
 		first time.Time
@@ -52,6 +54,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 			// The records of batches stay due until all shards are back, and must not fill this page too.
 			turn = turn.where("_id.kind", doc("$ne", kindBatch))
 		}
+
 		others, _, err := search[woken](ctx, s, turn.where("queue", doc("$gt", s.lastWoken.Load())))
 		errs = append(errs, stepError("keys", 0, classify("find ordering keys", err)))
 		s.lastWoken.Store(0)
@@ -60,6 +63,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 		}
 		found = append(others, found...)
 	}
+
 	continues := s.wakeRound.Continues(res.Now, first, full)
 	errs = append(errs, s.sweepWoken(ctx, found, continues, &res), s.sweepClaimed(ctx, p.Claimed, &res))
 	if !p.SkipScan {
@@ -67,6 +71,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 		errs = append(errs, stepError("keys", 0, classify("find ordering keys", err)))
 		errs = append(errs, s.sweepWoken(ctx, repairs, false, &res), s.sweepGroups(ctx, p.After, &res))
 	}
+
 	return res, errors.Join(errs...)
 }
 
@@ -90,6 +95,7 @@ func (s *Store) sweepWoken(ctx context.Context, found []*woken, continues bool, 
 				keys = append(keys, w.Key)
 			}
 		}
+
 		batches := slices.Collect(slices.Chunk(groups, groupBatch))
 		if len(keys) > 0 {
 			batches = slices.Insert(batches, 0, keys)
@@ -103,6 +109,7 @@ func (s *Store) sweepWoken(ctx context.Context, found []*woken, continues bool, 
 			}
 		}
 	}
+
 	err := s.examineBatches(ctx, core.SortKeys(records), res)
 	res.More = res.More || (continues && len(records) > 0 && err == nil)
 	return errors.Join(append(errs, err)...)
@@ -201,6 +208,7 @@ func (t *tx) repair(q *queue, names []string) error {
 			roles = append(roles, roleSuperseding+name)
 		}
 	}
+
 	if len(roles) > 0 {
 		// updateHeads continues the work of these messages.
 		err := each(t.ctx, t.store, inRoles(q.Queue, doc("$in", roles), 0), func(m *message) bool { return t.track(m) != nil })
@@ -208,6 +216,7 @@ func (t *tx) repair(q *queue, names []string) error {
 			return err
 		}
 	}
+
 	all := core.Key{QueueID: q.Queue}
 	moreBlockers := false
 	if t.repairs[all] && !q.blocksOnDead() {
@@ -220,9 +229,11 @@ func (t *tx) repair(q *queue, names []string) error {
 			t.keys[core.Key{QueueID: q.Queue, Name: m.OrderingKey}] = true
 		}
 	}
+
 	if err := t.updateHeads(); err != nil {
 		return err
 	}
+
 	if t.repairs[all] {
 		if err := t.regroup(q); err != nil {
 			return err
@@ -232,6 +243,7 @@ func (t *tx) repair(q *queue, names []string) error {
 			t.requestRepair(all, q.Now)
 		}
 	}
+
 	var done []id[string]
 	for k := range t.repairs {
 		done = append(done, id[string]{q.Queue, kindRepair, k.Name})

@@ -301,10 +301,12 @@ func (s *Store) run(ctx context.Context, t *tx, queues []int64, fn func(*tx) err
 		}
 		session.EndSession(ctx)
 	}()
+
 	if err := session.StartTransaction(options.Transaction().SetReadConcern(readconcern.Snapshot())); err != nil {
 		return err
 	}
 	t.begin(mongo.NewSessionContext(ctx, session), s)
+
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(queues))) {
 		if err := t.lock(id); err != nil {
 			return err
@@ -313,6 +315,7 @@ func (s *Store) run(ctx context.Context, t *tx, queues []int64, fn func(*tx) err
 	if q := t.queues[queues[0]]; q != nil {
 		t.now = q.Now
 	}
+
 	if err = fn(t); err == nil {
 		err = t.flush(true)
 	}

@@ -12,6 +12,7 @@ import (
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res storage.UnclaimResult, err error) {
 	err = s.write(ctx, "unclaim", p.QueueID, func(t *tx, q *queue) error {
 		res = storage.UnclaimResult{Now: t.now}
+
 		var call []id[[]byte]
 		if p.ClaimID != (storage.ClaimID{}) {
 			records, err := findIDs[claimCall](t.ctx, s, q.Queue, []id[[]byte]{claimCallID(q.Queue, p.ClaimID)}, false)
@@ -20,9 +21,11 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res stora
 			}
 			call = core.Map(records, func(r *claimCall) id[[]byte] { return r.ID })
 		}
+
 		if err := t.load(q.Queue, core.Map(p.Claims, heldRef), false); err != nil {
 			return err
 		}
+
 		for _, h := range p.Claims {
 			switch m := t.messages[messageID(h.Ref)]; {
 			case m == nil:
@@ -46,6 +49,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res stora
 				res.Unclaimed++
 			}
 		}
+
 		if res.Unclaimed > 0 {
 			t.deleteRecords(q, stageClaim, call)
 		}
@@ -54,5 +58,6 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res stora
 	if err != nil {
 		res = storage.UnclaimResult{}
 	}
+
 	return res, ignoreDeleted(err)
 }

@@ -58,12 +58,14 @@ func parseURL(text string) (a address, err error) {
 	if at := strings.LastIndex(hosts, "@"); at >= 0 && !isEncoded(hosts[:at]) {
 		return a, errInvalidURL
 	}
+
 	if a.database, err = url.PathUnescape(path); err != nil || hosts == "" || a.database == "" {
 		return a, errors.New("a database name must follow the hosts, as in mongodb://user:password@host:27017/queuebox?authSource=admin")
 	}
 	if strings.ContainsAny(a.database, `/\. "$`) || len(a.database) > 63 || slices.Contains([]string{"admin", "config", "local"}, a.database) {
 		return a, errors.New(`the database name must have at most 63 bytes, contain none of / \ . " $ or space, and not be admin, config or local`)
 	}
+
 	query, err := url.ParseQuery(rawQuery)
 	if err != nil {
 		return a, errors.New("the parameters are not correctly percent-encoded")
@@ -72,6 +74,7 @@ func parseURL(text string) (a address, err error) {
 		if len(values) > 1 {
 			return a, fmt.Errorf("parameter %q is set more than once", name)
 		}
+
 		lower := strings.ToLower(name)
 		value := values[0]
 		switch {
@@ -86,6 +89,7 @@ func parseURL(text string) (a address, err error) {
 			return a, fmt.Errorf("unsupported parameter %q; see docs/reference/mongodb.md", name)
 		}
 	}
+
 	return a, nil
 }
 

@@ -73,15 +73,18 @@ func readServerInfo(ctx context.Context, conn *sql.Conn) (serverInfo, error) {
 	}
 	s.sysdateIsNow = !after.After(before)
 	s.mariadb = isMariaDB(s.version)
+
 	// Test for the EXECUTE privilege by calling a procedure that does not exist. The error code
 	// shows whether the account has the privilege, either directly or through a role.
 	_, err = conn.ExecContext(ctx, "CALL queuebox_privilege_probe()")
 	s.proceduresHidden = errorNumber(err) == errRoutineDenied
+
 	s.otherEngines, err = sqlrows.Text(ctx, conn,
 		"SELECT table_name, engine FROM information_schema.tables WHERE table_schema = DATABASE() AND engine <> 'InnoDB'")
 	if err != nil {
 		return s, err
 	}
+
 	rows, err := conn.QueryContext(ctx, watchedSettings)
 	if err != nil {
 		return s, err
@@ -94,6 +97,7 @@ func readServerInfo(ctx context.Context, conn *sql.Conn) (serverInfo, error) {
 		}
 		s.settings[strings.ToLower(name)] = value
 	}
+
 	s.readPacket()
 	return s, rows.Err()
 }
@@ -156,6 +160,7 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 	restart := func(name string) {
 		faults.Add(doctor.Durability, name+" is "+s.settings[name], "restart the database without that option", "")
 	}
+
 	if s.sysdateIsNow {
 		faults.Add(doctor.Settings, "the database runs with sysdate-is-now, so an expired lease could be accepted after a lock wait",
 			"restart it without that option", "")
@@ -165,6 +170,7 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 			faults.Add(doctor.Writability, fmt.Sprintf("the database is read-only (%s is %s)", name, s.settings[name]), "connect to the primary", "")
 		}
 	}
+
 	// QueueBox's sessions use READ COMMITTED. At that isolation level, InnoDB rejects writes if the
 	// binary log is statement-based.
 	if s.on("log_bin") && strings.EqualFold(s.settings["binlog_format"], "STATEMENT") {
@@ -173,6 +179,7 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 	if s.maxPacket < minPacket {
 		set(doctor.Settings, "max_allowed_packet", strconv.Itoa(minPacket))
 	}
+
 	// Row locks protect claims only if all QueueBox replicas use the same Galera node. QueueBox
 	// cannot check this condition, so the operator must confirm it with cluster=one-writer in the URL.
 	if s.on("wsrep_on") && !t.oneWriter {
@@ -183,12 +190,14 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 		faults.Add(doctor.Settings, "group replication is in multi-primary mode, and row locks are not shared between nodes",
 			"set group_replication_single_primary_mode to ON", "")
 	}
+
 	for _, row := range s.otherEngines {
 		if table, engine := row[0], row[1]; expected.Tables()[table] != nil {
 			faults.Add(doctor.Settings, "table "+table+" uses the storage engine "+engine,
 				"convert it to InnoDB, because QueueBox needs transactions and row locks", "ALTER TABLE "+table+" ENGINE = InnoDB;")
 		}
 	}
+
 	// The value 1 flushes the redo log at every commit. The value 3, which only MariaDB supports,
 	// is equally durable.
 	if v := s.settings["innodb_flush_log_at_trx_commit"]; v != "1" && v != "3" {
@@ -205,6 +214,7 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 	case "nosync", "littlesync":
 		restart("innodb_flush_method")
 	}
+
 	return faults
 }
 

@@ -25,10 +25,12 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		return nil, err
 	}
 	defer func() { _ = db.Close() }()
+
 	d := &doctor.Database{
 		Query: sqlrows.Query(db, checkError), UnixTime: "UNIX_TIMESTAMP()", Age: "TIMESTAMPDIFF(SECOND, %s, UTC_TIMESTAMP())", Seconds: "(%s_us DIV 1000000)",
 	}
 	var faults doctor.Startup
+
 	return doctor.Run(ctx, []doctor.Check{
 		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
 			found, err := inspectServer(ctx, t)
@@ -109,6 +111,7 @@ func checkGrants(ctx context.Context, db *sql.DB, d *doctor.Database) (found []s
 	if err != nil {
 		return nil, wrapError("check", err)
 	}
+
 	for _, probe := range []string{"SELECT %[2]s FROM %[1]s", "INSERT INTO %s (%s) VALUES (0)", "UPDATE %s SET %s = 0", "DELETE FROM %[1]s"} {
 		var denied []string
 		for table, columns := range d.Schema.Tables() {
@@ -119,6 +122,7 @@ func checkGrants(ctx context.Context, db *sql.DB, d *doctor.Database) (found []s
 				return found, wrapError("check", err)
 			}
 		}
+
 		if len(denied) > 0 {
 			slices.Sort(denied)
 			privilege, _, _ := strings.Cut(probe, " ")
@@ -127,6 +131,7 @@ func checkGrants(ctx context.Context, db *sql.DB, d *doctor.Database) (found []s
 			found = append(found, f)
 		}
 	}
+
 	// Procedures run as the account that created them, and that account may not exist after a dump
 	// is restored. Call a read-only procedure to find out. Missing procedures are left to the
 	// schema check.

@@ -24,10 +24,12 @@ func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, ro
 	}
 	at += len(before)
 	list := st.Text[at:]
+
 	// The first value in the VALUES tuple is a subquery that locks the queue. Only the first row for
 	// each queue needs that subquery.
 	_, otherValues, _ := strings.Cut(list, ",")
 	locked := make(map[int64]bool, 1)
+
 	var (
 		b    strings.Builder
 		args []any
@@ -46,6 +48,7 @@ func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, ro
 		}
 		args = append(args, st.Bind(rows[i].AppendArgs(nil, values{}))...)
 	}
+
 	res, err := q.ExecContext(ctx, b.String(), args...)
 	if errorNumber(err) == nullViolation {
 		return nil, storage.ErrQueueNotFound
@@ -53,6 +56,7 @@ func insert(ctx context.Context, q sqlengine.Querier, st sqlengine.Statement, ro
 	if err != nil {
 		return nil, err
 	}
+
 	first, err := res.LastInsertId()
 	if err != nil {
 		return nil, err

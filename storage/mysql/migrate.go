@@ -43,11 +43,13 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err := createDatabase(ctx, t); err != nil {
 		return p, err
 	}
+
 	db, err := t.pool(0)
 	if err != nil {
 		return p, err
 	}
 	defer func() { _ = db.Close() }()
+
 	// The migration lock belongs to this connection, so the server releases it if the process dies.
 	lock, err := db.Conn(ctx)
 	if err != nil {
@@ -57,6 +59,7 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err := lockMigration(ctx, lock, t.config.DBName); err != nil {
 		return p, err
 	}
+
 	p, err = planMigration(ctx, lock, c, true)
 	if err != nil {
 		return p, err
@@ -64,6 +67,7 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err := p.CheckAdoption(ctx, c.Adopt, c.Log()); err != nil {
 		return p, err
 	}
+
 	// While a schema change waits for a table lock, the replicas' statements on that table wait behind
 	// it. Those statements time out after two seconds, so limit the schema change's wait to one
 	// second.

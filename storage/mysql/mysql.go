@@ -40,11 +40,13 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if c.Migrate {
 		if _, _, err := Migrate(ctx, c); err != nil {
 			return nil, err
 		}
 	}
+
 	found, err := inspectServer(ctx, t)
 	if err != nil {
 		return nil, wrapError("open", err)
@@ -57,6 +59,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	if err := faults.Err(c.AllowUnsafeDurability); err != nil {
 		return nil, fmt.Errorf("mysql: open: %w", err)
 	}
+
 	t.logins = new(atomic.Int64)
 	t.current = core.NewReloader(t, c.URL, c.CurrentURL, parseURL, c.Log())
 	db, err := t.pool(found.maxPacket)
@@ -64,6 +67,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 		return nil, err
 	}
 	sqlengine.ConfigurePool(db, c.MaxConns, maxIdle)
+
 	e := engine(c, t.config.DBName)
 	if sqlServerBranches {
 		e = withSQLServerBranches(*e)
@@ -77,6 +81,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 		_ = db.Close()
 		return nil, err
 	}
+
 	if err := expected.Verify(ctx, sqlrows.Query(db, checkError)); err != nil {
 		_ = s.Close()
 		return nil, err

@@ -49,6 +49,7 @@ func parseURL(raw string) (target, error) {
 	if err != nil || (u.Scheme != "mysql" && u.Scheme != "mariadb") || u.Opaque != "" || u.Fragment != "" {
 		return target{}, errURL
 	}
+
 	q, err := url.ParseQuery(u.RawQuery)
 	if err != nil {
 		return target{}, errURL
@@ -64,12 +65,14 @@ func parseURL(raw string) (target, error) {
 			return target{}, fmt.Errorf("mysql: URL parameter %q is set more than once", name)
 		}
 	}
+
 	c := driversql.NewConfig()
 	c.User = u.User.Username()
 	c.Passwd, _ = u.User.Password()
 	if c.User == "" {
 		return target{}, errors.New("mysql: the URL has no user; want mysql://user:password@host:port/database")
 	}
+
 	c.DBName = strings.TrimPrefix(u.Path, "/")
 	switch {
 	case c.DBName == "":
@@ -77,6 +80,7 @@ func parseURL(raw string) (target, error) {
 	case strings.ContainsAny(c.DBName, "/`\x00") || len(c.DBName) > 64:
 		return target{}, errors.New("mysql: invalid database name in the URL; want at most 64 bytes, without / or `")
 	}
+
 	switch socket := q.Get("socket"); {
 	case socket != "" && u.Host != "":
 		return target{}, errors.New("mysql: the URL has both a host and a socket; remove one")
@@ -96,9 +100,11 @@ func parseURL(raw string) (target, error) {
 		c.Net = "tcp"
 		c.Addr = net.JoinHostPort(u.Hostname(), port)
 	}
+
 	if err := configureTLS(c, q, u.Hostname()); err != nil {
 		return target{}, err
 	}
+
 	t := target{config: c}
 	switch q.Get("cluster") {
 	case "":
@@ -107,6 +113,7 @@ func parseURL(raw string) (target, error) {
 	default:
 		return target{}, errors.New(`mysql: URL parameter "cluster" must be "one-writer" or omitted`)
 	}
+
 	c.Timeout = connectTimeout
 	c.ParseTime = true
 	c.ClientFoundRows = true // count matched rows, not changed rows
@@ -126,16 +133,19 @@ func configureTLS(c *driversql.Config, q url.Values, host string) error {
 	if mode == "" && (ca != "" || cert != "" || key != "" || q.Get("server-name") != "") {
 		mode = "true"
 	}
+
 	conf := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: host}
 	if name := q.Get("server-name"); name != "" {
 		conf.ServerName = name
 	}
+
 	if mode != "true" && (ca != "" || q.Get("server-name") != "") {
 		return errors.New("mysql: URL parameters ca and server-name require tls=true; other modes do not verify the certificate")
 	}
 	if mode == "false" && (cert != "" || key != "") {
 		return errors.New("mysql: URL parameters cert and key require TLS; remove tls=false")
 	}
+
 	switch mode {
 	case "true":
 		if conf.ServerName == "" {
@@ -152,6 +162,7 @@ func configureTLS(c *driversql.Config, q url.Values, host string) error {
 	default:
 		return errors.New("mysql: URL parameter tls must be true, skip-verify, preferred or false")
 	}
+
 	if ca != "" {
 		pem, err := os.ReadFile(ca)
 		if err != nil {
@@ -162,6 +173,7 @@ func configureTLS(c *driversql.Config, q url.Values, host string) error {
 			return errors.New("mysql: URL parameter ca: the file contains no PEM certificate")
 		}
 	}
+
 	if (cert == "") != (key == "") {
 		return errors.New("mysql: URL parameters cert and key must be set together")
 	}
@@ -172,6 +184,7 @@ func configureTLS(c *driversql.Config, q url.Values, host string) error {
 		}
 		conf.Certificates = []tls.Certificate{pair}
 	}
+
 	c.TLS = conf
 	return nil
 }

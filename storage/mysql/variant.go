@@ -38,6 +38,7 @@ func withSQLServerBranches(e sqlengine.Engine) *sqlengine.Engine {
 		}
 		return sqlengine.Positional(text)
 	}
+
 	// These three functions build their own queries from statements that return no count.
 	e.Join = func(calls []sqlengine.Call) (string, []any) {
 		calls = slices.Clone(calls)

@@ -256,10 +256,12 @@ func (s *Store) shrink(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		s.resizeReserve(ctx, &u)
 		if !u.shrinkable || u.unused < mib || (u.unused < u.used/3 && u.spare() > 0) || time.Since(start) > vacuumTime {
 			return nil
 		}
+
 		err = s.writeAlone(ctx, "shrink", func(txCtx context.Context, c *session) (_ txAction, err error) {
 			// Each step frees 16 pages and may write as many to the WAL, so run fewer steps if disk
 			// space is low.

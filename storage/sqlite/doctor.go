@@ -26,6 +26,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		return nil, err
 	}
 	defer func() { _ = db.Close() }()
+
 	expected, err := loadSchema(c)
 	if err != nil {
 		return nil, err
@@ -35,6 +36,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		Seconds: "(%s_us / 1000000)",
 	}
 	var file contents
+
 	return doctor.Run(ctx, []doctor.Check{
 		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
 			if _, err := os.Stat(c.Path); errors.Is(err, os.ErrNotExist) {

@@ -24,6 +24,7 @@ func classify(err error) error {
 	if err == nil || core.IsClassified(err) {
 		return err
 	}
+
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w: %w", storage.ErrUnavailable, err)
 	}
@@ -33,6 +34,7 @@ func classify(err error) error {
 	if errors.Is(err, sqlengine.ErrConflict) {
 		return fmt.Errorf("%w: %w", storage.ErrLostRace, err)
 	}
+
 	var e *driversqlite.Error
 	if !errors.As(err, &e) {
 		return err
@@ -40,6 +42,7 @@ func classify(err error) error {
 	if isFull(err) || e.Code() == sqlite3.SQLITE_IOERR_SHMSIZE {
 		return fmt.Errorf("%w: %w", storage.ErrUnavailable, core.DiskFull(err))
 	}
+
 	// The low byte of an extended result code is the primary code.
 	switch e.Code() & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED:

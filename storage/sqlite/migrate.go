@@ -75,12 +75,14 @@ func migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 			_ = f.Close()
 		}
 	}
+
 	db, err := sql.Open("sqlite", cfg.dsn(false)+"&_txlock=immediate")
 	if err != nil {
 		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, classify(err))
 	}
 	defer func() { _ = db.Close() }()
 	db.SetMaxOpenConns(1)
+
 	// The first connection switches a new file to WAL mode. SQLite ignores the busy timeout if
 	// another process is doing the same, so retry here.
 	policy := retry.Policy{Delay: migratePause, MaxRetries: migrateTries - 1}
@@ -95,12 +97,14 @@ func migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 			break
 		}
 	}
+
 	if err == nil && p.Upgrades() {
 		_, err = migrateOnce(ctx, db, cfg)
 	}
 	if err != nil {
 		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, classify(err))
 	}
+
 	return MigrateResult{From: p.From, To: p.To}, nil
 }
 

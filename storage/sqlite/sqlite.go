@@ -103,6 +103,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	v := cfg.volume()
 	if v.free < mib {
 		cfg.releaseReserve(ctx) // make room for SQLite's -shm file, which even a read needs
@@ -110,15 +111,18 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if _, err := migrate(ctx, cfg); err != nil {
 		return nil, err
 	}
+
 	queries, err := loadQueries(cfg.ClockExpr)
 	if err != nil {
 		return nil, err
 	}
+
 	// Prefer fdatasync, as distribution builds of SQLite do. fsync also flushes the modification
 	// time, which made commits about 14% slower. Platforms without fdatasync keep using fsync.
 	if _, err := driversqlite.Fdatasync(true); err != nil && !errors.Is(err, driversqlite.ErrFdatasyncUnavailable) {
 		return nil, fmt.Errorf("open %s: %w", cfg.Path, err)
 	}
+
 	s := &Store{
 		cfg:     cfg,
 		log:     cfg.Logger,
@@ -131,6 +135,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if s.expected, err = loadSchema(cfg); err != nil {
 		return nil, err
 	}
+
 	if s.writeConnector, err = newConnector(cfg, false); err != nil {
 		return nil, fmt.Errorf("open %s: %w", cfg.Path, classify(err))
 	}
@@ -140,6 +145,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	for range cfg.Readers {
 		s.readers <- nil
 	}
+
 	if err := s.verifySettings(ctx); err != nil {
 		_ = s.Close()
 		return nil, err
@@ -237,6 +243,7 @@ func (s *Store) verifySettings(ctx context.Context) error {
 		return err
 	}
 	s.writer.session = c
+
 	var journal, version string
 	var synchronous int
 	for text, to := range map[string]any{
@@ -246,10 +253,12 @@ func (s *Store) verifySettings(ctx context.Context) error {
 			return fmt.Errorf("read settings of %s: %w", s.cfg.Path, classify(err))
 		}
 	}
+
 	durability, err := checkDurability(journal, synchronous, s.cfg.AllowUnsafeDurability)
 	if err != nil {
 		return err
 	}
+
 	// Leave the OddKeyed capability unset. It would make the server put messages with ordering keys
 	// in separate batches, which gains nothing because SQLite runs one write at a time.
 	s.caps = storage.Capabilities{

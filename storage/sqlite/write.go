@@ -122,6 +122,7 @@ func (s *Store) withReader(ctx context.Context, fn func(c *session) error) error
 	if s.closed {
 		return errClosed
 	}
+
 	var c *session
 	select {
 	case c = <-s.readers:
@@ -137,6 +138,7 @@ func (s *Store) withReader(ctx context.Context, fn func(c *session) error) error
 		}
 		s.readers <- c
 	}()
+
 	if err := ctx.Err(); err != nil {
 		return classify(err)
 	}
@@ -146,6 +148,7 @@ func (s *Store) withReader(ctx context.Context, fn func(c *session) error) error
 			return err
 		}
 	}
+
 	return fn(c)
 }
 

@@ -302,6 +302,7 @@ func (g *group) run(ctx context.Context, k *call) {
 			g.fail(k.err)
 		}
 	}
+
 	if k.err == nil {
 		k.action, k.err = g.call(k) //nolint:contextcheck // uses the caller's context
 	}
@@ -310,6 +311,7 @@ func (g *group) run(ctx context.Context, k *call) {
 	if ctxErr != nil && k.sawData() {
 		k.err = classify(ctxErr)
 	}
+
 	switch keep := k.err == nil && k.action == commit; {
 	case g.abortErr != nil:
 	case useSavepoint:
@@ -319,6 +321,7 @@ func (g *group) run(ctx context.Context, k *call) {
 	default:
 		g.closed = true
 	}
+
 	g.w.mu.Lock()
 	k.state = ran
 	if ctxErr != nil {
@@ -391,16 +394,19 @@ func (g *group) end(ctx context.Context) {
 	default:
 		g.c.rollback(ctx)
 	}
+
 	if at := slices.IndexFunc(g.calls, func(k *call) bool { return isFull(k.err) }); at >= 0 || isFull(outcome) {
 		g.w.s.onDiskFull(ctx)
 		if at >= 0 && g.abortErr != nil {
 			outcome = g.calls[at].err // SQLite rolled back the whole transaction, so all writes get this error
 		}
 	}
+
 	if g.c.truncateWAL {
 		g.c.truncateWAL = false
 		g.c.checkpoint(ctx, true)
 	}
+
 	for _, k := range g.calls {
 		k.result <- k.outcome(outcome)
 	}

@@ -43,6 +43,7 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 		// here complete that sentence.
 		return Plan{}, fmt.Errorf("%w with the newer build that migrated this database", state.Missing.err())
 	}
+
 	p := Plan{From: state.Version, To: s.Version, restores: state.Missing}
 	table := s.Prefix + VersionTable
 	add := func(m migration) {
@@ -56,6 +57,7 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 		}
 		p.Statements = append(p.Statements, s.recordVersions(m))
 	}
+
 	if !state.Versioned {
 		p.Statements = []string{"CREATE TABLE " + table + " (version_id bigint NOT NULL PRIMARY KEY, checksum varchar(64) NOT NULL);"}
 	}
@@ -67,9 +69,11 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 			add(m)
 		}
 	}
+
 	for _, o := range state.Missing {
 		p.Statements = append(p.Statements, o.sql)
 	}
+
 	if state.Version < s.Version {
 		return p, nil
 	}

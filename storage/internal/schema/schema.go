@@ -169,6 +169,7 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 	if err != nil {
 		return State{}, err
 	}
+
 	if !have["table "+VersionTable] {
 		for object := range have {
 			if strings.HasPrefix(object, "table ") {
@@ -180,6 +181,7 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 	if !have["column "+VersionTable+".checksum"] {
 		return State{Versioned: true, Foreign: OtherBuild("", s.migrations[0].checksum)}, nil
 	}
+
 	state, err := s.readVersions(ctx, q)
 	if err != nil || state.Foreign != "" {
 		return state, err
@@ -187,12 +189,14 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 	// A migration writes row 0 before it creates a table, and this catalog is older than the rows.
 	state.Unrecorded = len(state.checksums) == 0 &&
 		slices.ContainsFunc(s.Objects, func(o Object) bool { return o.Kind == "table" && have[o.String()] })
+
 	// Read the catalog again, because a migration may have finished since the first read.
 	if have, err = list(ctx, q, s.Catalog, s.Columns); err != nil {
 		return state, err
 	}
 	state.catalog = have
 	state.ProceduresHidden = have["hidden procedure"]
+
 	if !s.Supports(state.Version) {
 		return state, nil
 	}
@@ -210,6 +214,7 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 			state.Missing = append(state.Missing, o)
 		}
 	}
+
 	return state, nil
 }
 

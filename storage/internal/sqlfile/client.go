@@ -29,12 +29,14 @@ func ClientStatements(queue string, t ClientTypes, source func(name string) stri
 	values := strings.NewReplacer(
 		"'71' /* queue */", "'"+name+"'", "0x71 /* queue */", "0x"+name, "0x7100 /* queue */", "0x"+hex.EncodeToString(wide),
 	)
+
 	out := storage.TransactionSQL{Version: storage.TransactionContract}
 	add := func(name string, parameters ...string) {
 		if text := source("client/" + name); text != "" {
 			out.Statements = append(out.Statements, storage.TransactionStatement{Name: name, SQL: values.Replace(text), Parameters: parameters})
 		}
 	}
+
 	const id, token = "message_id text", "claim_token text"
 	add(storage.TransactionEnqueue, "payload "+t.Bytes, "content_type text", "attributes text, a JSON object of strings",
 		"idempotency_key text", "ordering_key text", "priority integer", "delay_ms "+t.Millis, "available_time "+t.Time,

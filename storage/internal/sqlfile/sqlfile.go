@@ -60,6 +60,7 @@ func Sections(layers ...fs.FS) (map[string]Section, error) {
 			if err != nil {
 				return err
 			}
+
 			text := string(data)
 			sources := sectionStart.Split(text, -1)[1:]
 			for i, start := range sectionStart.FindAllStringSubmatch(text, -1) {
@@ -74,6 +75,7 @@ func Sections(layers ...fs.FS) (map[string]Section, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read SQL files: %w", err)
 		}
+
 		maps.Copy(all, layer)
 	}
 	return all, nil
@@ -96,11 +98,13 @@ func Render(funcs template.FuncMap, sections map[string]Section) (map[string]str
 		"redriven_columns":   columns(column.Redriven),
 		"content_parameters": Text(prefixed(":", column.Content)),
 	})
+
 	render := func(name string, data any) (string, error) {
 		var b strings.Builder
 		err := root.ExecuteTemplate(&b, name, data)
 		return b.String(), err
 	}
+
 	for name, s := range sections {
 		if !s.Part {
 			continue
@@ -112,6 +116,7 @@ func Render(funcs template.FuncMap, sections map[string]Section) (map[string]str
 			return render(name, append(args, slices.Repeat([]any{""}, max(0, len(s.Params)-len(args)))...))
 		}})
 	}
+
 	for name, s := range sections {
 		var source strings.Builder
 		for i, param := range s.Params {
@@ -123,6 +128,7 @@ func Render(funcs template.FuncMap, sections map[string]Section) (map[string]str
 			return nil, fmt.Errorf("parse %s: %w", s.File, err)
 		}
 	}
+
 	statements := map[string]string{}
 	for name, s := range sections {
 		if s.Part {

@@ -31,6 +31,7 @@ func (s Sampler) Sample(p storage.SampleParams) (out storage.QueueSample, err er
 		messages = append(messages, m)
 		return err
 	}
+
 	for page, maxPriority := 1, int32(math.MaxInt32); ; page++ {
 		before := len(messages)
 		if err := s.Ready(maxPriority, add); err != nil {
@@ -39,6 +40,7 @@ func (s Sampler) Sample(p storage.SampleParams) (out storage.QueueSample, err er
 		if len(messages)-before < p.Rows {
 			break
 		}
+
 		last := messages[len(messages)-1]
 		out.MoreReady = true
 		out.MoreLeased = out.MoreLeased || last.State != storage.StatePending || page == core.SamplePages
@@ -47,6 +49,7 @@ func (s Sampler) Sample(p storage.SampleParams) (out storage.QueueSample, err er
 		}
 		maxPriority = last.Priority - 1
 	}
+
 	before, keys := len(messages), 0
 	if p.Keys > 0 {
 		if err := s.Delayed(add); err != nil {
@@ -60,10 +63,12 @@ func (s Sampler) Sample(p storage.SampleParams) (out storage.QueueSample, err er
 			return out, err
 		}
 	}
+
 	// Read the clock last, so that a message enqueued during the call does not appear delayed.
 	if out.Now, err = s.Now(); err != nil {
 		return out, err
 	}
+
 	for _, m := range messages {
 		core.AddSampled(&out, m)
 	}
