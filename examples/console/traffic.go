@@ -32,6 +32,7 @@ func runTraffic(ctx context.Context, address string, ready func()) error {
 		return err
 	}
 	defer func() { _ = client.Close() }()
+
 	queues := samples()
 	for _, s := range queues {
 		if err := s.create(ctx, client); err != nil && ctx.Err() == nil {
@@ -51,6 +52,7 @@ func runTraffic(ctx context.Context, address string, ready func()) error {
 					return err
 				}
 				defer func() { _ = client.Close() }()
+
 				worker := queuebox.NewWorker(client, queuebox.WorkerConfig{
 					WorkerID: id, Concurrency: 4, HandlerTimeout: queuebox.NoTimeout, StopTimeout: 100 * time.Millisecond,
 				})

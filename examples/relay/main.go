@@ -64,12 +64,14 @@ func main() {
 func run(ctx context.Context, out io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	githubSecret := rand.Text()
 	signingSecret := base64.StdEncoding.EncodeToString([]byte(rand.Text()))
 	verifier, err := standardwebhooks.NewWebhook(signingSecret)
 	if err != nil {
 		return err
 	}
+
 	e := &endpoint{out: out, verifier: verifier, handled: map[string]int{}, done: make(chan struct{})}
 	peer := httptest.NewServer(e)
 	defer peer.Close()
@@ -95,6 +97,7 @@ func run(ctx context.Context, out io.Writer) error {
 			}
 			e.printf("source    %s  %-7s  stored (202); the second copy is a duplicate (200)\n", id, kind)
 		}
+
 		select {
 		case <-e.done:
 			return nil
@@ -116,11 +119,13 @@ func withServer(ctx context.Context, stages *relay.Config, f func(ctx context.Co
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+
 	store, err := sqlite.Open(ctx, sqlite.Config{Path: filepath.Join(dir, "queuebox.db")})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
+
 	config := server.DefaultConfig()
 	config.Store = store
 	config.Relay = stages
@@ -129,10 +134,12 @@ func withServer(ctx context.Context, stages *relay.Config, f func(ctx context.Co
 	if err != nil {
 		return err
 	}
+
 	inbox, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
 	}
+
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	group, ctx := errgroup.WithContext(ctx)

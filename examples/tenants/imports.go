@@ -64,6 +64,7 @@ func (d demo) imports(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	const aborted = "acme/contacts"
 	files := []struct{ tenant, name string }{{"acme", aborted}, {"acme", "acme/prices"}, {"globex", "globex/orders"}}
 	batches := map[string]queuebox.StartedBatch{}
@@ -72,15 +73,18 @@ func (d demo) imports(ctx context.Context) error {
 			return err
 		}
 	}
+
 	w := d.newWorker(4)
 	stalled := make(chan struct{})
 	im.handle(w, aborted, stalled)
+
 	return during(ctx, w.Run, func(ctx context.Context) error {
 		select {
 		case <-stalled:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		if _, err := im.publish.CancelBatch(ctx, batches[aborted].Key); err != nil {
 			return err
 		}

@@ -47,11 +47,13 @@ func run(ctx context.Context, out io.Writer) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+
 	store, err := sqlite.Open(ctx, sqlite.Config{Path: filepath.Join(dir, "queuebox.db")})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
+
 	config := server.DefaultConfig()
 	config.Store = store
 	config.Logger = errorLogger()
@@ -59,16 +61,19 @@ func run(ctx context.Context, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
+
 	lis, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
 	}
+
 	return during(ctx, func(ctx context.Context) error { return s.Serve(ctx, lis) }, func(ctx context.Context) error {
 		client, err := queuebox.Dial(lis.Addr().String(), queuebox.WithLogger(errorLogger()))
 		if err != nil {
 			return err
 		}
 		defer func() { _ = client.Close() }()
+
 		d := demo{client: client, address: lis.Addr().String(), out: out}
 		for _, step := range []func(context.Context) error{d.imports, d.webhooks, d.pipeline, d.resume} {
 			if err := step(ctx); err != nil {

@@ -51,6 +51,7 @@ func productionMeasure(name, title string, rate int) measure {
 		load = fmt.Sprintf("Producers enqueue %d messages/s in an open loop.", rate)
 		riverFetch, bossFetch = "FetchCooldown 1 ms (the minimum)", "LISTEN/NOTIFY on"
 	}
+
 	return measure{
 		name: name, title: title, payload: productionPayload, profile: p,
 		workload: fmt.Sprintf("One process runs %d application instances. Each instance enqueues to and consumes %d queues, with up to %d messages in progress per queue. "+
@@ -98,12 +99,14 @@ func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile,
 		return err
 	}
 	defer func() { _ = s.postgres.Exec(ctx, "postgres", "DROP DATABASE "+i.database+" WITH (FORCE)") }()
+
 	if !profile.SmallTeam() {
 		if err := s.startProxy(ctx, i); err != nil {
 			return err
 		}
 		defer i.proxy.Stop(syscall.SIGTERM, 5*time.Second)
 	}
+
 	profile.Prefetch = r.prefetch
 	if r.secure {
 		c, err := s.newCredentials(ctx)
@@ -114,6 +117,7 @@ func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile,
 		profile.CAFile = c.certFile
 		profile.TokenFile = c.tokenFile
 	}
+
 	i.replicas = make([]instance, profile.Instances)
 	for n := range i.replicas {
 		replica := &i.replicas[n]
@@ -127,6 +131,7 @@ func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile,
 		}
 		profile.Servers = append(profile.Servers, replica.address)
 	}
+
 	return use(&profile)
 }
 

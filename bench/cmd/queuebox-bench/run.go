@@ -66,6 +66,7 @@ func (c *runCmd) Run(ctx context.Context) error {
 	if c.Rounds < 1 {
 		return errors.New("--rounds must be positive")
 	}
+
 	plan, err := c.plan()
 	if err != nil {
 		return err
@@ -74,6 +75,7 @@ func (c *runCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	s, err := openSession(ctx, c.ServerBinary, c.Source, os.Stderr)
 	if err != nil {
 		return err
@@ -81,11 +83,13 @@ func (c *runCmd) Run(ctx context.Context) error {
 	s.node.offline = c.Quick
 	s.profiles = c.Profiles
 	defer s.close()
+
 	for _, m := range plan {
 		taken, err := c.withDefaults(&m).take(ctx, s, &m)
 		if err != nil {
 			return fmt.Errorf("%s: %w", m.name, err)
 		}
+
 		// Save the report after each scenario, in case the run is interrupted.
 		r.Put(*taken, order())
 		if c.JSON == "" {
@@ -95,6 +99,7 @@ func (c *runCmd) Run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if c.Quick {
 		s.logf("smoke test finished; its figures are not meaningful")
 	}
@@ -185,6 +190,7 @@ type running struct {
 // per round.
 func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Measure, error) {
 	s.logf("%s: %d contenders, %d rounds of %s", m.title, len(m.contenders), c.Rounds, c.Window)
+
 	overrides := host.PostponedCheckpoints()
 	bodies := drive.Bodies
 	if m.profile != nil {
@@ -196,12 +202,14 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 	if err := s.postgres.Override(ctx, overrides); err != nil {
 		return nil, err
 	}
+
 	out := &report.Measure{
 		Name: m.name, Title: m.title, Taken: time.Now().UTC().Truncate(time.Second),
 		Revision: s.revision, Machine: s.machine, Postgres: s.postgres.Version, Settings: append(host.Settings(), overrides...),
 		Window: c.Window.Seconds(), Rounds: c.Rounds, Payload: m.payload, Backlog: c.backlogFor(m),
 		Bodies: bodies, Workload: m.workload, Command: commandLine(), Warmup: c.Warmup.Seconds(), Quick: c.Quick,
 	}
+
 	out.Contenders = make([]report.Contender, len(m.contenders))
 	all := make([]*running, 0, len(m.contenders))
 	systems := s.systems()
@@ -215,12 +223,14 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 			return nil, fmt.Errorf("%s has no system %q", x.name, x.system)
 		}
 		r.instance.database = strings.ReplaceAll(m.name+"_"+x.name, "-", "_")
+
 		if err := r.system.missing(ctx); err != nil {
 			s.skip(r, err.Error())
 			continue
 		}
 		result.Version = r.system.version(ctx)
 		r.command = s.command(r.system)
+
 		if m.profile != nil { // c.once prepares a new database every round
 			all = append(all, r)
 			continue
@@ -232,6 +242,7 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 		}
 		all = append(all, r)
 	}
+
 	for round := range c.Rounds {
 		for i := range all {
 			r := all[turn(i, round, len(all))]
@@ -245,6 +256,7 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 			}
 		}
 	}
+
 	return out, nil
 }
 

@@ -44,12 +44,14 @@ func openSession(ctx context.Context, server, source string, progress io.Writer)
 			s.close()
 		}
 	}()
+
 	if s.self, err = os.Executable(); err != nil {
 		return nil, fmt.Errorf("locate queuebox-bench executable: %w", err)
 	}
 	if s.dir, err = os.MkdirTemp("", "queuebox-bench-"); err != nil {
 		return nil, fmt.Errorf("temporary directory: %w", err)
 	}
+
 	source, err = sourceDir(source)
 	if err != nil && server == "" {
 		return nil, err
@@ -62,6 +64,7 @@ func openSession(ctx context.Context, server, source string, progress io.Writer)
 			return nil, err
 		}
 	}
+
 	if s.postgres, err = host.StartPostgres(ctx, s.dir); err != nil {
 		return nil, err
 	}
@@ -69,6 +72,7 @@ func openSession(ctx context.Context, server, source string, progress io.Writer)
 		return nil, err
 	}
 	s.logf("PostgreSQL %s on %s", s.postgres.Version, s.machine)
+
 	s.counters, err = host.NewCounters(ctx, s.postgres)
 	return s, err
 }

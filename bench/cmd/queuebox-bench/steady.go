@@ -72,6 +72,7 @@ func (c *steadyCmd) take(ctx context.Context, s *session, name string, saved *re
 	if err = errors.Join(err, errors.Join(s.failures...)); err != nil {
 		return err
 	}
+
 	r := &running{contender: m.contenders[0], instance: instance{database: "steady_" + name}}
 	r.system = s.systems()[r.contender.system]
 	r.command = s.command(r.system)
@@ -80,6 +81,7 @@ func (c *steadyCmd) take(ctx context.Context, s *session, name string, saved *re
 		Name: name, PeakRate: rate, Peak: peak, Rate: cmp.Or(c.Rate, max(1, int(c.Share*rate))), Delayed: c.Delayed,
 		Duration: c.Duration.Seconds(), Retention: c.Retention.Seconds(), SnapshotAt: c.SnapshotAt.Seconds(), SnapshotFor: c.SnapshotFor.Seconds(),
 	}
+
 	m.profile.Retention = c.Retention
 	return s.deploy(ctx, r, *m.profile, func(profile *drive.Profile) error {
 		s.logf("%s: enqueuing %d delayed messages", r.title, c.Delayed)
@@ -87,9 +89,11 @@ func (c *steadyCmd) take(ctx context.Context, s *session, name string, saved *re
 		if err := follow(ctx, r.command, spec, 30*time.Minute, func(*host.Process, drive.Event) error { return nil }); err != nil {
 			return err
 		}
+
 		if err := s.postgres.Exec(ctx, "postgres", "CHECKPOINT"); err != nil {
 			return err
 		}
+
 		s.logf("%s: %d messages/s for %s", r.title, run.Rate, c.Duration)
 		spec.Do = drive.Steady
 		spec.Rate = run.Rate
@@ -109,6 +113,7 @@ func (c *steadyCmd) watch(ctx context.Context, s *session, r *running, spec driv
 		return fmt.Errorf("connect to PostgreSQL: %w", err)
 	}
 	defer func() { _ = reporting.Close(context.WithoutCancel(ctx)) }()
+
 	var at time.Duration
 	held := false
 	finished := errors.New("finished")
@@ -122,9 +127,11 @@ func (c *steadyCmd) watch(ctx context.Context, s *session, r *running, spec driv
 		if err := record(sample); err != nil {
 			return err
 		}
+
 		if at >= c.Duration {
 			return finished
 		}
+
 		if hold := at >= c.SnapshotAt && at < c.SnapshotAt+c.SnapshotFor; hold != held {
 			held = hold
 			sql := "COMMIT"
@@ -137,6 +144,7 @@ func (c *steadyCmd) watch(ctx context.Context, s *session, r *running, spec driv
 		}
 		return nil
 	})
+
 	if errors.Is(err, finished) {
 		return nil
 	}

@@ -98,6 +98,7 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 
 		finishProfile = func() error { return nil }
 	)
+
 	err := follow(ctx, command, spec, spec.Warmup+spec.Window+3*time.Minute, func(_ *host.Process, e drive.Event) (err error) {
 		switch e.Event {
 		case drive.EventBegin:
@@ -118,6 +119,7 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 			if err = errors.Join(err, finishProfile()); err != nil {
 				return err
 			}
+
 			result = &report.Window{
 				LoadBefore:  load,
 				MachineCPU:  between(before.machine, after.machine),
@@ -153,6 +155,7 @@ func follow(ctx context.Context, command []string, spec drive.Spec, limit time.D
 	if err != nil {
 		return fmt.Errorf("spec: %w", err)
 	}
+
 	reader, writer := io.Pipe()
 	defer func() { _ = reader.Close() }()
 	cmd := exec.Command(command[0], append(command[1:], string(text))...)
@@ -166,6 +169,7 @@ func follow(ctx context.Context, command []string, spec drive.Spec, limit time.D
 		<-client.Exited()
 		_ = writer.Close()
 	}()
+
 	lines := make(chan drive.Event)
 	go func() {
 		defer close(lines)
@@ -177,6 +181,7 @@ func follow(ctx context.Context, command []string, spec drive.Spec, limit time.D
 			}
 		}
 	}()
+
 	// Drain the channel after an early return, so that the scanner goroutine exits.
 	defer func() {
 		go func() {
@@ -184,6 +189,7 @@ func follow(ctx context.Context, command []string, spec drive.Spec, limit time.D
 			}
 		}()
 	}()
+
 	timeout := time.NewTimer(limit)
 	defer timeout.Stop()
 	for {

@@ -24,10 +24,12 @@ func CPU(pid int) (time.Duration, error) {
 	if pid == 0 {
 		return 0, nil
 	}
+
 	paths, err := filepath.Glob("/proc/[0-9]*/stat")
 	if err != nil || len(paths) == 0 {
 		return 0, fmt.Errorf("read CPU time of process %d: /proc is unavailable", pid)
 	}
+
 	all := make(map[int]times, len(paths))
 	for _, path := range paths {
 		id, err := strconv.Atoi(filepath.Base(filepath.Dir(path)))
@@ -45,6 +47,7 @@ func CPU(pid int) (time.Duration, error) {
 	if _, ok := all[pid]; !ok {
 		return 0, fmt.Errorf("read CPU time of process %d: no such process", pid)
 	}
+
 	var sum time.Duration
 	for id, t := range all {
 		if descends(all, id, pid) {

@@ -122,14 +122,17 @@ func (d *demo) run(ctx context.Context) (err error) {
 	if err := d.process(ctx); err != nil {
 		return err
 	}
+
 	d.title("Pause two workers past their leases")
 	if err := d.pausedWorker(ctx); err != nil {
 		return err
 	}
+
 	d.title("Message outcomes")
 	if err := d.printMessages(ctx); err != nil {
 		return err
 	}
+
 	return d.report.finish(d)
 }
 
@@ -194,11 +197,13 @@ func (d *demo) serve(ctx context.Context) (*grpc.ClientConn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	conn, err := grpc.NewClient(d.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
 	d.admin = queueboxv1.NewAdminServiceClient(conn)
+
 	info, err := d.serverInfo(ctx, server)
 	if err != nil {
 		return conn, err

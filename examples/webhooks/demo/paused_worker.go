@@ -31,6 +31,7 @@ func (d *demo) pausedWorker(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for _, p := range []*process{stub, client} {
 		if err := pause(p.cmd.Process); err != nil {
 			return fmt.Errorf("stop %s: %w", p.name, err)
@@ -68,6 +69,7 @@ func (d *demo) pausedWorker(ctx context.Context) error {
 	if err := b.stop(10 * time.Second); err != nil {
 		return err
 	}
+
 	result, err := stub.await(ctx, "Complete ")
 	if err != nil {
 		return err

@@ -55,10 +55,12 @@ func (d *demo) printMessages(ctx context.Context) error {
 	for _, delivery := range d.deliveries {
 		byID[delivery.ID] = delivery
 	}
+
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "DELIVERY\tEVENT\tREPOSITORY\tOUTCOME\tATTEMPTS\tWORKER\tLAST ERROR")
 	states := map[string]int{}
 	wanted := map[string]int{}
+
 	for _, name := range []string{queue, pausedQueue} {
 		all, err := d.messages(ctx, name)
 		if err != nil {
@@ -91,6 +93,7 @@ func (d *demo) printMessages(ctx context.Context) error {
 			d.report.check(delivery.Event == m.GetAttributes()[webhook.AttributeEvent] && m.GetPayloadBytes() == int64(len(delivery.Body)),
 				"%s: attributes or payload size changed", delivery.ID)
 		}
+
 		want := len(d.deliveries)
 		if name == pausedQueue {
 			want = 2
@@ -100,6 +103,7 @@ func (d *demo) printMessages(ctx context.Context) error {
 	if err := table.Flush(); err != nil {
 		return fmt.Errorf("print the table: %w", err)
 	}
+
 	d.title("Completed deliveries by repository and event")
 	d.printCounts(wanted)
 	d.printTotals(states)

@@ -29,6 +29,7 @@ func (d *demo) process(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for i, when := range []string{"first", "second"} {
 		out, err := run(ctx, d.root, filepath.Join(d.tmp, "producer"), "-server", d.address, "-queue", queue)
 		if err != nil {
@@ -41,13 +42,16 @@ func (d *demo) process(ctx context.Context) error {
 		}
 		d.report.check(strings.HasSuffix(out, want), "%s producer run: want %s, got %q", when, want, out)
 	}
+
 	if err := d.awaitFinished(ctx, queue, len(d.deliveries)); err != nil {
 		return err
 	}
+
 	for _, c := range workers {
 		if err := c.stop(10 * time.Second); err != nil {
 			return err
 		}
+
 		body, err := os.ReadFile(c.counts)
 		if err != nil {
 			return fmt.Errorf("read counts from %s: %w", c.name, err)
@@ -72,6 +76,7 @@ func (d *demo) startWorkers(ctx context.Context) ([]workerProcess, error) {
 	if d.python != "" {
 		commands = append(commands, command{"python-worker", []string{d.python, "-B", filepath.Join(d.root, "examples", "webhooks", "worker.py")}})
 	}
+
 	workers := make([]workerProcess, 0, len(commands))
 	for _, c := range commands {
 		counts := filepath.Join(d.tmp, c.name+".json")
@@ -85,6 +90,7 @@ func (d *demo) startWorkers(ctx context.Context) ([]workerProcess, error) {
 		}
 		workers = append(workers, workerProcess{p, counts})
 	}
+
 	for _, c := range workers {
 		if _, err := c.await(ctx, "ready"); err != nil {
 			return nil, err

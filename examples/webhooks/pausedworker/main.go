@@ -91,6 +91,7 @@ func (o options) runStub(ctx context.Context) error {
 		return err
 	}
 	o.logf("work done, sending Complete")
+
 	done, err := api.Complete(ctx, &queueboxv1.CompleteRequest{
 		Queue: o.queue, MessageId: m.GetMessageId(), ClaimToken: claimed.GetClaimToken(),
 	})
@@ -127,6 +128,7 @@ func (o options) runClient(ctx context.Context) error {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer func() { _ = client.Close() }()
+
 	handles, err := client.Claim(ctx, queuebox.ClaimOptions{
 		Queue: o.queue, WorkerID: o.workerID, Max: 1, Lease: o.lease, Wait: 10 * time.Second,
 	})
@@ -147,6 +149,7 @@ func (o options) runClient(ctx context.Context) error {
 		}
 		return err
 	}
+
 	if _, err := h.Complete(ctx); err != nil {
 		if e, ok := errors.AsType[*queuebox.Error](err); ok && e.Cause == queuebox.CauseLocalDeadline {
 			o.logf("Complete not sent: %v", err)

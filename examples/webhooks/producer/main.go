@@ -56,6 +56,7 @@ func run(ctx context.Context, server, queue, only string, limit int) error {
 		if err != nil {
 			return fmt.Errorf("enqueue %s: %w", d.ID, err)
 		}
+
 		if enqueued.Duplicate {
 			duplicates++
 		} else {
@@ -66,6 +67,7 @@ func run(ctx context.Context, server, queue, only string, limit int) error {
 			break
 		}
 	}
+
 	fmt.Fprintf(os.Stdout, "%d deliveries, %d bytes: %d new, %d duplicates\n", fresh+duplicates, bytes, fresh, duplicates)
 	return nil
 }

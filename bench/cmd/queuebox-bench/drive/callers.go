@@ -89,6 +89,7 @@ func (c *callers) cycle(ctx context.Context, m *Meter) error {
 				return err
 			}
 			m.Took(StepEnqueue, start)
+
 			for left := c.batch; left > 0; {
 				start = time.Now()
 				claimed, err := s.Claim(call, &queueboxv1.ClaimRequest{Queue: c.spec.Queue, MaxMessages: int32(left), WaitMs: 1000, WorkerId: workerName(i)})
@@ -104,11 +105,13 @@ func (c *callers) cycle(ctx context.Context, m *Meter) error {
 					}
 				}
 				m.Took(StepClaim, start)
+
 				start = time.Now()
 				if err := c.complete(call, s, claimed.GetMessages()); err != nil {
 					return err
 				}
 				m.Took(StepComplete, start)
+
 				left -= len(claimed.GetMessages())
 				m.Done(len(claimed.GetMessages()))
 			}

@@ -103,6 +103,7 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 	default:
 		return fmt.Errorf("unknown load %q", s.Load)
 	}
+
 	p := &production{Profile: s.Profile, meter: m, began: time.Now(), note: words(SmallPayload)}
 	if s.Rate == 0 {
 		p.room = semaphore.NewWeighted(int64(p.Backlog))
@@ -115,6 +116,7 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 		defer app.close()
 		p.instances = append(p.instances, app)
 	}
+
 	if s.Do == Fill {
 		return p.fillDelayed(ctx, s.Count)
 	}
@@ -124,16 +126,19 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 		}
 		defer p.writers.Close()
 	}
+
 	ctx, stopWorkers := context.WithCancel(ctx)
 	defer stopWorkers()
 	group, ctx := errgroup.WithContext(ctx)
 	for _, app := range p.instances {
 		group.Go(func() error { return app.work(ctx, p.handle) })
 	}
+
 	if s.Do == Steady {
 		group.Go(func() error { return p.steady(ctx, s.Rate, s.Window, w) })
 		return group.Wait()
 	}
+
 	group.Go(func() error {
 		defer stopWorkers()
 		err := window(ctx, s, w, m, begin, func(ctx context.Context) error { return p.produce(ctx, s.Rate) })
@@ -146,6 +151,7 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
 	return Emit(w, Event{Event: EventDrained, Totals: Totals{Messages: p.sent.Load(), Retried: p.retried.Load()}})
 }
 
@@ -162,9 +168,11 @@ func (p *production) produce(ctx context.Context, rate int) error {
 	case InTransactions:
 		enqueue = p.enqueueInTransaction
 	}
+
 	// Do not cancel enqueue calls when the measurement ends. A canceled call might or might not
 	// have stored its message, so p.sent could differ from the number of stored messages.
 	send := func() error { return enqueue(context.WithoutCancel(ctx), time.Now()) }
+
 	if rate > 0 {
 		// Each call has its own goroutine, so that slow calls do not reduce the load.
 		for due := time.Now(); ctx.Err() == nil; due = due.Add(time.Second / time.Duration(rate)) {
@@ -173,6 +181,7 @@ func (p *production) produce(ctx context.Context, rate int) error {
 		}
 		return calls.Wait()
 	}
+
 	for range p.Producers {
 		calls.Go(func() (err error) {
 			for err == nil && p.room.Acquire(ctx, size) == nil {

@@ -110,6 +110,7 @@ func openRiverApp(ctx context.Context, s Spec, _ int) (application, error) {
 	if app.pool, err = pgxpool.NewWithConfig(ctx, pool); err != nil {
 		return nil, fmt.Errorf("river: %w", err)
 	}
+
 	config := &river.Config{Logger: slog.New(slog.DiscardHandler), Queues: map[string]river.QueueConfig{}, Workers: river.NewWorkers()}
 	config.CompletedJobRetentionPeriod = s.Profile.Retention
 	// The latency benchmark needs the shortest FetchCooldown. Under heavy load, River's default is
@@ -121,10 +122,12 @@ func openRiverApp(ctx context.Context, s Spec, _ int) (application, error) {
 		config.FetchCooldown = riverFastest
 		config.FetchPollInterval = 50 * time.Millisecond
 	}
+
 	for _, name := range s.Profile.Queues {
 		config.Queues[name] = river.QueueConfig{MaxWorkers: s.Profile.Handlers}
 	}
 	river.AddWorker(config.Workers, app)
+
 	if app.client, err = river.NewClient(riverpgxv5.New(app.pool), config); err != nil {
 		return nil, fmt.Errorf("river: %w", err)
 	}

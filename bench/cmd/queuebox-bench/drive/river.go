@@ -126,11 +126,13 @@ func (r *riverShape) serve(ctx context.Context, work func(context.Context, river
 	if err != nil {
 		return fmt.Errorf("river: %w", err)
 	}
+
 	events, unsubscribe := client.SubscribeConfig(&river.SubscribeConfig{ChanSize: 100_000, Kinds: []river.EventKind{river.EventKindJobCompleted}})
 	defer unsubscribe()
 	if err := client.Start(context.WithoutCancel(ctx)); err != nil {
 		return fmt.Errorf("river: %w", err)
 	}
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -156,6 +158,7 @@ func (r *riverShape) cycle(ctx context.Context, m *Meter) error {
 		batch = 1
 		maxAhead = singleBalance
 	}
+
 	b := newBalance(maxAhead)
 	return runGroup(ctx, inserters+1, func(ctx context.Context, i int) error {
 		if i == inserters {
@@ -167,10 +170,12 @@ func (r *riverShape) cycle(ctx context.Context, m *Meter) error {
 				b.completed(1)
 			})
 		}
+
 		for {
 			if err := b.reserve(ctx, batch); err != nil {
 				return err
 			}
+
 			start := time.Now()
 			err := r.enqueue(ctx, batch)
 			if err != nil {

@@ -51,15 +51,18 @@ func Run(ctx context.Context, s Spec, w io.Writer) error {
 		}
 		defer pprof.StopCPUProfile()
 	}
+
 	m := &Meter{}
 	begin := func() {
 		m.Open()
 		// Ignore the error: if w is broken, the later write of EventEnd fails too.
 		_ = Emit(w, Event{Event: EventBegin, CPU: cputime.Self().Seconds()})
 	}
+
 	if s.Profile != nil {
 		return runProduction(ctx, s, w, m, begin)
 	}
+
 	open := loads()[s.Load]
 	if open == nil {
 		return fmt.Errorf("unknown load %q", s.Load)
@@ -69,6 +72,7 @@ func Run(ctx context.Context, s Spec, w io.Writer) error {
 		return err
 	}
 	defer l.close()
+
 	if s.Do == Fill {
 		return l.fill(ctx, s.Count)
 	}
@@ -81,6 +85,7 @@ func window(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func(), wo
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() { ended <- work(ctx) }()
+
 	// wait sleeps for d. It returns an error if work exits first.
 	wait := func(d time.Duration) error {
 		select {
@@ -93,18 +98,22 @@ func window(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func(), wo
 			return nil
 		}
 	}
+
 	if err := wait(s.Warmup); err != nil {
 		return err
 	}
+
 	begin()
 	if err := wait(s.Window); err != nil {
 		return err
 	}
+
 	m.Close()
 	cpu := cputime.Self().Seconds()
 	if err := Emit(w, Event{Event: EventEnd, CPU: cpu, Result: m.Result()}); err != nil {
 		return err
 	}
+
 	cancel()
 	return <-ended
 }

@@ -41,9 +41,11 @@ func (p *production) steady(ctx context.Context, rate int, interval time.Duratio
 		calls errgroup.Group
 	)
 	calls.SetLimit(steadyCalls)
+
 	p.meter.Open()
 	begin := time.Now()
 	group, ctx := errgroup.WithContext(ctx)
+
 	group.Go(func() error {
 		for n := 0; ctx.Err() == nil; n++ {
 			// Latency counts from the due time, so that waiting for a free call does not hide a stall.
@@ -61,6 +63,7 @@ func (p *production) steady(ctx context.Context, rate int, interval time.Duratio
 		}
 		return calls.Wait()
 	})
+
 	group.Go(func() error {
 		var failed int64
 		for due := begin.Add(interval); ; due = due.Add(interval) {
@@ -69,10 +72,12 @@ func (p *production) steady(ctx context.Context, rate int, interval time.Duratio
 				return nil
 			case <-time.After(time.Until(due)):
 			}
+
 			mu.Lock()
 			e := next
 			next = Event{}
 			mu.Unlock()
+
 			failed += e.Failed
 			e.Backlog = max(0, int64(time.Since(begin).Seconds()*float64(rate))-p.successful.Load()-failed)
 			e.Event = EventSample
@@ -82,5 +87,6 @@ func (p *production) steady(ctx context.Context, rate int, interval time.Duratio
 			}
 		}
 	})
+
 	return group.Wait()
 }

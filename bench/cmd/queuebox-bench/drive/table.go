@@ -150,6 +150,7 @@ func (t *tableShape) cycle(ctx context.Context, m *Meter) error {
 	if t.archive {
 		finish = tableArchive
 	}
+
 	return runGroup(ctx, t.callers, func(ctx context.Context, _ int) error {
 		for ctx.Err() == nil {
 			start := time.Now()
@@ -157,6 +158,7 @@ func (t *tableShape) cycle(ctx context.Context, m *Meter) error {
 				return err
 			}
 			m.Took(StepEnqueue, start)
+
 			for left := t.batch; left > 0; {
 				start = time.Now()
 				ids, err := t.read(ctx, left)
@@ -167,12 +169,14 @@ func (t *tableShape) cycle(ctx context.Context, m *Meter) error {
 					continue
 				}
 				m.Took(StepClaim, start)
+
 				start = time.Now()
 				gone, err := t.ids(ctx, finish, ids)
 				if err != nil {
 					return err
 				}
 				m.Took(StepComplete, start)
+
 				left -= len(gone)
 				m.Done(len(gone))
 			}

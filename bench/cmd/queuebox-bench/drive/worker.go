@@ -73,6 +73,7 @@ func (w *workers) cycle(ctx context.Context, m *Meter) error {
 					_, err := h.Release(context.WithoutCancel(ctx), 0) // the measurement has ended
 					return err
 				}
+
 				start := time.Now()
 				if _, err := h.Complete(context.WithoutCancel(ctx)); err != nil {
 					return err
@@ -83,10 +84,12 @@ func (w *workers) cycle(ctx context.Context, m *Meter) error {
 				return nil
 			})
 		}
+
 		for {
 			if err := b.reserve(ctx, producerBatch); err != nil {
 				return err
 			}
+
 			start := time.Now()
 			if err := w.enqueue(ctx, producerBatch); err != nil {
 				return err

@@ -42,17 +42,20 @@ func forward(ctx context.Context, client net.Conn, target string, delay time.Dur
 		return
 	}
 	defer func() { _ = server.Close() }()
+
 	timer, err := newPreciseTimer()
 	if err != nil {
 		return
 	}
 	defer timer.close()
+
 	go func() {
 		// Hide the connections' types from io.CopyBuffer. Otherwise it would use splice(2), which
 		// needs more system calls for small responses.
 		_, _ = io.CopyBuffer(struct{ io.Writer }{client}, struct{ io.Reader }{server}, make([]byte, chunkBytes))
 		_ = client.Close()
 	}()
+
 	// Keep reading while earlier chunks wait, so that the delays of pipelined requests overlap
 	// instead of adding up.
 	chunks := make(chan chunk, 64)
@@ -66,6 +69,7 @@ func forward(ctx context.Context, client net.Conn, target string, delay time.Dur
 			chunks <- chunk{bytes.Clone(buf[:n]), time.Now().Add(delay)}
 		}
 	}()
+
 	for c := range chunks {
 		if err = timer.sleep(time.Until(c.due)); err == nil {
 			_, err = server.Write(c.data)

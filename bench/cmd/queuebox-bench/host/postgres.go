@@ -94,6 +94,7 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 	if err != nil {
 		return nil, err
 	}
+
 	dir, err := os.MkdirTemp(parent, "postgres-")
 	if err != nil {
 		return nil, fmt.Errorf("prepare PostgreSQL directory: %w", err)
@@ -104,6 +105,7 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 			p.Stop()
 		}
 	}()
+
 	owner, err := unprivileged(dir)
 	if err != nil {
 		return nil, err
@@ -115,6 +117,7 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 	if out, err := initdb.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("initdb: %w\n%s", err, out)
 	}
+
 	p.address, err = FreeAddress(ctx)
 	if err != nil {
 		return nil, err
@@ -124,12 +127,14 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 	if err := addSettings(filepath.Join(data, "postgresql.conf")); err != nil {
 		return nil, err
 	}
+
 	cmd := exec.Command(filepath.Join(bin, "postgres"), arguments...)
 	cmd.Dir = dir
 	cmd.SysProcAttr = procAttr(owner)
 	if p.process, err = Start("postgres", cmd); err != nil {
 		return nil, err
 	}
+
 	err = p.process.WaitUntil(ctx, func(ctx context.Context) bool {
 		text, err := os.ReadFile(filepath.Join(data, "postmaster.pid"))
 		if err != nil || !bytes.Contains(text, []byte("\nready")) {
@@ -140,6 +145,7 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 	if err != nil {
 		return nil, err
 	}
+
 	if err := p.Exec(ctx, "postgres", "CREATE EXTENSION pg_stat_statements"); err != nil {
 		return nil, fmt.Errorf("%w: install the PostgreSQL contrib modules", err)
 	}

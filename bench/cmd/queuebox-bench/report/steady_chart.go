@@ -55,6 +55,7 @@ func (p panel) draw(b *strings.Builder, runs []*SteadyRun) {
 			highest = max(highest, v[0], v[1])
 		}
 	}
+
 	// The vertical axis has ticks at equal steps. A logarithmic one starts at 1.
 	scale := func(v float64) float64 { return v }
 	unscale := func(v float64) float64 { return v }
@@ -64,9 +65,11 @@ func (p panel) draw(b *strings.Builder, runs []*SteadyRun) {
 		unscale = func(v float64) float64 { return math.Pow(10, v) }
 		step = 1
 	}
+
 	top := step * math.Ceil(scale(highest)/step)
 	x := func(at float64) float64 { return plotWidth * min(at/seconds, 1) }
 	y := func(scaled float64) float64 { return plotHeight * (1 - scaled/top) }
+
 	for _, run := range runs {
 		fmt.Fprintf(b, `<path d="M%.1f 0V%g H%.1f V0" fill="#eee"/>`+"\n", x(run.SnapshotAt), plotHeight, x(run.SnapshotAt+run.SnapshotFor))
 	}
@@ -76,6 +79,7 @@ func (p panel) draw(b *strings.Builder, runs []*SteadyRun) {
 	for minute := 0.0; minute*60 <= seconds*1.001; minute += tick(seconds / 60) {
 		fmt.Fprintf(b, `<text x="%.1f" y="%g" text-anchor="middle">%.3g</text>`+"\n", x(minute*60), plotHeight+18, minute)
 	}
+
 	for _, run := range runs {
 		for line, dashes := range []string{"none", "4 3"} {
 			var points strings.Builder

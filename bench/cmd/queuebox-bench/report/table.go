@@ -126,6 +126,7 @@ func (m *Measure) columns() []column {
 		{"messages verified", figure((*Window).verified, 0)},
 		{"cores used by others", figure((*Window).Others, 2)},
 	}
+
 	out := all[:0]
 	for _, c := range all {
 		for i := range m.Contenders {
