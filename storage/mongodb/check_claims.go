@@ -21,6 +21,8 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (re
 		}
 		for _, i := range indexes {
 			res.Items[i].Status = storage.ItemApplied
+			// Fence: only the token is checked. A claim whose lease has expired counts as held,
+			// because a renewal may be about to commit.
 			if m := found[claims[i].Ref.Position]; m.claimedWith(claims[i].Token) {
 				res.Items[i].CancelRequested = m.mustStop()
 			} else {

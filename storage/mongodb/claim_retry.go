@@ -43,6 +43,7 @@ func (k *claimer) replay() error {
 		out.Status = storage.ClaimReplayed
 		k.commit = true
 		for _, h := range claims {
+			// Fence: a claim is returned again only if its token is current and its lease is live.
 			if m := k.messages[messageID(h.Ref)]; m.claimedWith(h.Token) && m.leased(k.now) {
 				out.Messages = append(out.Messages, k.deliver(m, storage.Claimed{Token: h.Token}))
 			}

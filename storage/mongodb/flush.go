@@ -86,6 +86,8 @@ func (q *queue) update() mongo.WriteModel {
 // They must come last, to read the clock again when the messages are locked: since the first
 // reading, the replica may have stalled or a command may have waited for a multi-shard commit.
 func (t *tx) checkFences() (writes []mongo.WriteModel) {
+	// Fence: the second check of the lease. The shard's clock, read again, must be before the end
+	// of the earliest lease that the transaction accepted in the queue.
 	for queue, leaseEnd := range t.fences {
 		// An update cannot raise an error of its own. Removing _id fails with codeImmutableField.
 		ids := []id[int64]{queueID(queue)}

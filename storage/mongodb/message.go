@@ -41,6 +41,7 @@ func (m *message) hasToken(token storage.Token) bool { return bytes.Equal(m.Toke
 // claimedWith reports whether token belongs to the message's current claim, even if that claim's
 // lease has expired.
 func (m *message) claimedWith(token storage.Token) bool {
+	// Fence: the state and the token. A finished message may keep its token, so both must match.
 	return m != nil && m.State == storage.StateProcessing && m.hasToken(token)
 }
 
@@ -48,6 +49,7 @@ func (m *message) claimedWith(token storage.Token) bool {
 // as the time, so that setting the clock back cannot revive an expired lease after the message has
 // left stageLeased (O1, D20).
 func (m *message) leased(now time.Time) bool {
+	// Fence: the state and the lease. A lease that ends exactly now has expired.
 	return m.State == storage.StateProcessing && m.Stage == stageLeased && m.LeaseEnd.After(now)
 }
 

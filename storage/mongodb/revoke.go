@@ -11,6 +11,8 @@ import (
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (res storage.RevokeResult, err error) {
 	t, err := s.withMessage(ctx, "revoke", p.Ref, func(t *tx, q *queue, m *message) {
 		res = storage.RevokeResult{Now: t.now}
+		// Fence: an operator has no token, so the claim time identifies the claim. Its lease must
+		// be live.
 		if m.State != storage.StateProcessing || !m.ClaimTime.Equal(p.ClaimTime) || !t.fence(m) {
 			return
 		}

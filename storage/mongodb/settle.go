@@ -60,6 +60,7 @@ func (d claimDriver) fenced(
 				refuse(i, 0, 0)
 			}
 			for _, i := range indexes[:fit] {
+				// Fence: a renewal or settlement needs the current claim's token and a live lease.
 				switch m := t.unlocked(claims[i].Ref); {
 				case !m.claimedWith(claims[i].Token):
 				case !t.fence(m):
@@ -132,6 +133,7 @@ func (d claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, _ 
 
 		m := t.unlocked(it.Ref)
 		out := &res.Items[0]
+		// Fence: a completion with follow-ups needs the current claim's token and a live lease.
 		if !t.queues[own].exists() || !m.claimedWith(it.Token) {
 			return nil
 		}

@@ -494,6 +494,7 @@ func (t *tx) full() bool { return t.changedBytes >= maxUpdateBytes }
 //     has ended by then (S13).
 //   - Otherwise, flush locks m to detect an uncommitted change by an application's transaction.
 func (t *tx) fence(m *message) bool {
+	// Fence: the first check of the lease, at the time when the transaction locked the queue.
 	if !m.leased(t.now) {
 		t.checks = append(t.checks, m)
 		return false

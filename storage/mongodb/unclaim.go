@@ -27,6 +27,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res stora
 		}
 
 		for _, h := range p.Claims {
+			// Fence: only the current claim's token can undo the claim. Its lease may have expired.
 			switch m := t.messages[messageID(h.Ref)]; {
 			case m == nil:
 			case t.locked[m.ID]:

@@ -204,6 +204,7 @@ func writeMark(ctx context.Context, db *mongo.Database, claim clienttx.DetachedC
 	mark["state"] = stateSettling
 	mark["task"] = "finish"
 	var m marked
+	// Fence: the filter matches only a message that is still claimed with this token.
 	err := db.Collection(collectionName).FindOneAndUpdate(ctx,
 		bson.M{"queue": queue, "_id": documentID{queue, "message", position}, "state": stateProcessing, "token": token[:16], "stage": stageLeased},
 		bson.M{"$set": mark, "$currentDate": bson.M{"mark.time": true, "at": true}},
@@ -217,6 +218,8 @@ func writeMark(ctx context.Context, db *mongo.Database, claim clienttx.DetachedC
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return queuebox.Settled{}, fmt.Errorf("mongotx: %w: %q; check that the server uses the database %q", queuebox.ErrQueueNotFound, claim.Queue(), db.Name())
 	}
+	// Fence: the lease must end after the time of the write. If no message matched, both times are
+	// zero, so the claim is lost too.
 	if err == nil && !m.LeaseEnd.After(m.Mark.Time) {
 		err = errLost
 	}
