@@ -38,6 +38,7 @@ func newLimiter(cfg *Config, refused func(p *auth.Principal, limit string)) (*co
 		return nil, nil, fmt.Errorf("invalid configuration: MaxBufferBytes (%d) and MaxClientConnections (%d) must be positive",
 			cfg.MaxBufferBytes, cfg.MaxClientConnections)
 	}
+
 	closed := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "queuebox_connections_closed_total",
 		Help: "Connections closed to stay within a limit: `max_buffer_bytes`, `max_client_connections` or " +
@@ -47,6 +48,7 @@ func newLimiter(cfg *Config, refused func(p *auth.Principal, limit string)) (*co
 	for _, cause := range []connlimit.Cause{connlimit.CauseUnauthenticated, connlimit.CauseBufferBytes, connlimit.CauseConnections} {
 		closed.WithLabelValues(string(cause))
 	}
+
 	limits := map[connlimit.Cause]string{
 		connlimit.CauseConnections: grpcapi.LimitConnections, connlimit.CauseBufferBytes: grpcapi.LimitBuffers, connlimit.CauseCredential: grpcapi.LimitCredential,
 	}
@@ -64,6 +66,7 @@ func newLimiter(cfg *Config, refused func(p *auth.Principal, limit string)) (*co
 			}
 		},
 	})
+
 	return l, []prometheus.Collector{
 		closed,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{

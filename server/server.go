@@ -112,6 +112,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		return nil, fmt.Errorf("invalid configuration: DrainTimeout (%v) must be positive and MaxConnectionAge (%v) must not be negative",
 			cfg.DrainTimeout, cfg.MaxConnectionAge)
 	}
+
 	var r *replica.Replica
 	limiter, collectors, err := newLimiter(&cfg, func(p *auth.Principal, limit string) {
 		r.Access.Refused(context.Background(), p, grpcapi.ActionClose, limit)
@@ -119,6 +120,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var s *Server
 	r, err = replica.New(cfg.Options, replica.Transport{
 		RequirePrincipal: cfg.Security.AuthFile != "",
@@ -131,6 +133,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s = &Server{cfg: cfg, replica: r, limiter: limiter, notReady: errStarting, ready: prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "queuebox_ready",
 		Help: "[STABLE] 1 if the replica can serve requests. Otherwise 0, and `/readyz` gives the reason.",
@@ -140,6 +143,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 			return nil, fmt.Errorf("register metrics: %w", err)
 		}
 	}
+
 	s.sessions = console.NewSessions(r.DB, r.Access, r.Broker.Jobs)
 	if s.authn, err = authn.New(cfg.Security, cfg.Logger, cfg.Registry); err != nil {
 		return nil, err
@@ -148,6 +152,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		r.Access.AuditAction(context.Background(), nil, "ChangeAccess", "", nil, params...)
 	}
 	s.authn.Reloaded = s.ReportReload
+
 	s.relay, err = relay.New(cfg.Relay, r, relay.Options{
 		Logger: cfg.Logger, Registry: cfg.Registry,
 		QueueDefaults: cfg.QueueDefaults, MaxPayloadBytes: cfg.MaxPayloadBytes, StopTimeout: cfg.DrainTimeout,
@@ -155,6 +160,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.grpc, err = grpcapi.New(r, grpcapi.Config{
 		Options:          cfg.Options,
 		MaxConnectionAge: cfg.MaxConnectionAge,
@@ -167,6 +173,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		return nil, err
 	}
 	s.local = &localClients{newServer: s.grpc.NewInProcess}
+
 	httpConfig := httpapi.Config{
 		Logger: cfg.Logger, Policy: r.Access, Authenticator: s.authn, Hosts: cfg.HTTPHosts, MaxPayloadBytes: cfg.MaxPayloadBytes,
 		MaxBufferBytes: cfg.bufferLimit(), MaxConnections: cfg.MaxClientConnections, MaxConnectionAge: cfg.MaxConnectionAge,
@@ -238,6 +245,7 @@ func (s *Server) run(ctx context.Context, lis Listeners) error {
 	if s.started.Swap(true) {
 		return errors.New("a Server can be started only once; create another with New")
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	// Graceful shutdown starts when ctx ends. Background work must continue during shutdown, so it
@@ -269,6 +277,7 @@ func (s *Server) run(ctx context.Context, lis Listeners) error {
 		s.mountConsole()
 		wg.Go(func() { failed <- s.http.Serve(lis.HTTP) })
 	}
+
 	select {
 	case err := <-failed:
 		s.grpc.Stop()
@@ -289,6 +298,7 @@ func (s *Server) drain(ctx context.Context) {
 	logger.InfoContext(ctx, "draining", "timeout", s.cfg.DrainTimeout.String())
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.DrainTimeout)
 	defer cancel()
+
 	s.setReadiness(ctx, errDraining)
 	s.replica.Broker.Drain()
 	var relayStopped sync.WaitGroup
@@ -306,6 +316,7 @@ func (s *Server) drain(ctx context.Context) {
 		wg.Wait()
 		close(stopped)
 	}()
+
 	select {
 	case <-stopped:
 	case <-ctx.Done():
@@ -314,6 +325,7 @@ func (s *Server) drain(ctx context.Context) {
 		s.local.stop()
 		<-stopped
 	}
+
 	s.http.Stop()
 	s.inbox.Stop()
 	relayStopped.Wait()

@@ -31,6 +31,7 @@ func (f authFile) facts(x index) map[fact]bool {
 	for name, e := range f.Issuers {
 		facts[fact{text: fmt.Sprintf("issuer %s at %s for %v", name, e.URL, e.Audiences), detail: fmt.Sprintf("%+v", e)}] = true
 	}
+
 	for name, entry := range f.Principals {
 		facts[fact{principal: name, text: "principal"}] = true
 		for _, g := range entry.Grants {
@@ -40,6 +41,7 @@ func (f authFile) facts(x index) map[fact]bool {
 			facts[fact{principal: name, text: fmt.Sprintf("limits %+v", entry.Limits)}] = true
 		}
 	}
+
 	for id, p := range x {
 		if id.kind == principalName {
 			continue
@@ -54,6 +56,7 @@ func (f authFile) facts(x index) map[fact]bool {
 		}
 		facts[it] = true
 	}
+
 	return facts
 }
 

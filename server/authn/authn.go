@@ -246,6 +246,7 @@ func (a *Authenticator) verify(ctx context.Context, key cacheKey, token string, 
 func (a *Authenticator) bind(key *cacheKey, c credential) (*auth.Principal, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	matched := slices.DeleteFunc(slices.Clone(c.identities), func(id identity) bool { return a.index[id] == nil })
 	switch {
 	case len(matched) == 0 && c.signer == digest{}:
@@ -259,6 +260,7 @@ func (a *Authenticator) bind(key *cacheKey, c credential) (*auth.Principal, erro
 	case !a.trusts(c.signer): // the signer was removed during verification
 		return nil, &Error{Invalid, "the credential's signer is no longer trusted; obtain a new credential"}
 	}
+
 	bindingKey := fmt.Sprint(c.signer, matched)
 	b := a.bindings[bindingKey]
 	if b == nil {
@@ -266,6 +268,7 @@ func (a *Authenticator) bind(key *cacheKey, c credential) (*auth.Principal, erro
 		b.principal.Revoked, b.revoke = context.WithCancel(context.Background()) //nolint:fatcontext // a new root context, not a nested one
 		a.bindings[bindingKey] = b
 	}
+
 	p := b.principal
 	p.Identities = a.index.lasting(c)
 	if c.name != "" {
@@ -277,6 +280,7 @@ func (a *Authenticator) bind(key *cacheKey, c credential) (*auth.Principal, erro
 	if !c.expires.IsZero() {
 		p.Expires = c.expires
 	}
+
 	if expired(p.Expires) {
 		what := "the credential"
 		if id := matched[0]; id.kind == tokenHash {
@@ -284,6 +288,7 @@ func (a *Authenticator) bind(key *cacheKey, c credential) (*auth.Principal, erro
 		}
 		return nil, expiredError(what, p.Expires)
 	}
+
 	if key != nil {
 		a.cache.Add(*key, &p)
 	}

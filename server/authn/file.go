@@ -97,6 +97,7 @@ func parse(data []byte) (authFile, index, error) {
 	if at := regexp.MustCompile(TokenPrefix + `[0-9a-f]{64}`).FindIndex(data); at != nil {
 		return f, nil, fmt.Errorf("line %d contains a token; store only its SHA-256 hash", 1+bytes.Count(data[:at[0]], []byte("\n")))
 	}
+
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
@@ -108,6 +109,7 @@ func parse(data []byte) (authFile, index, error) {
 	if err := decoder.Decode(&yaml.Node{}); !errors.Is(err, io.EOF) {
 		return f, nil, errors.New("want a single YAML document; merge the documents and remove the --- line between them")
 	}
+
 	// A name in the file must not contain a colon, so that it cannot collide with "ISSUER:SUBJECT",
 	// the name given to a caller with a JWT.
 	validName := regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.@/-]{0,127}$`)
@@ -119,6 +121,7 @@ func parse(data []byte) (authFile, index, error) {
 			return f, nil, fmt.Errorf("issuer %q: %w", name, err)
 		}
 	}
+
 	x := index{}
 	for _, name := range slices.Sorted(maps.Keys(f.Principals)) {
 		if !validName.MatchString(name) {
@@ -172,6 +175,7 @@ func (x index) add(name string, e principalEntry, issuers map[string]issuerEntry
 		}
 		x[id] = &auth.Principal{Name: name, Grants: e.Grants, Limits: e.Limits, Expires: expires.UTC()}
 	}
+
 	put(principalName, name, time.Time{})
 	for i, t := range e.Tokens {
 		if hash, err := hex.DecodeString(t.SHA256); err != nil || len(hash) != sha256.Size {
@@ -179,6 +183,7 @@ func (x index) add(name string, e principalEntry, issuers map[string]issuerEntry
 		}
 		put(tokenHash, strings.ToLower(t.SHA256), t.Expires)
 	}
+
 	for _, san := range e.Certificates {
 		if strings.Contains(san, ":") {
 			put(certificateURI, san, time.Time{})
@@ -186,6 +191,7 @@ func (x index) add(name string, e principalEntry, issuers map[string]issuerEntry
 			put(certificateDNS, strings.ToLower(san), time.Time{})
 		}
 	}
+
 	putIssued := func(kind string, byIssuer map[string][]string) {
 		for issuer, values := range byIssuer {
 			if _, ok := issuers[issuer]; !ok {

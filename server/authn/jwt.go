@@ -38,16 +38,19 @@ func (a *Authenticator) verifyJWT(ctx context.Context, token string, checkUse fu
 	if !identifiesBearer(header[jose.HeaderType]) || header["crit"] != nil || header["b64"] != nil {
 		return credential{}, invalidJWT(`has an unsupported "typ", "crit" or "b64" header; send an access token or ID token`)
 	}
+
 	c, err := parseClaims(jws.UnsafePayloadWithoutVerification())
 	if err != nil {
 		return credential{}, err
 	}
+
 	issuers := a.currentIssuers()
 	at := slices.IndexFunc(issuers, func(i *issuer) bool { return i.issued(c) })
 	if at < 0 {
 		return credential{}, invalidJWT("has the unknown issuer %.200q; add it to the server's auth file, or correct the url there", c.Issuer)
 	}
 	i := issuers[at]
+
 	signer, err := i.signerOf(ctx, jws)
 	switch err := cmp.Or(err, checkUse(i, c)); {
 	case err != nil:
@@ -59,6 +62,7 @@ func (a *Authenticator) verifyJWT(ctx context.Context, token string, checkUse fu
 	case time.Until(c.NotBefore.Time()) > clockSkew || time.Until(c.IssuedAt.Time()) > clockSkew:
 		return credential{}, invalidJWT("is not valid yet; check the clocks of the server and the issuer")
 	}
+
 	identities, err := i.identify(c, more)
 	if err != nil {
 		return credential{}, err

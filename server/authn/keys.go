@@ -84,10 +84,12 @@ func (i *issuer) run(ctx context.Context, log *slog.Logger, trust func([]digest)
 		} else if signers := fingerprints(keys); !slices.Equal(signers, fingerprints(previous.keys)) {
 			trust(signers)
 		}
+
 		i.state.Store(&issuerState{keys: keys, failed: err != nil})
 		if previous.fetched != nil {
 			close(previous.fetched)
 		}
+
 		pause := minFetchInterval
 		if i.KeyFile != "" && err == nil {
 			pause = 2 * pollInterval
@@ -117,6 +119,7 @@ func (i *issuer) signerOf(ctx context.Context, jws *jose.JSONWebSignature) (dige
 		_, err := jws.Verify(k.Key)
 		return err == nil
 	}
+
 	state := i.state.Load()
 	at := slices.IndexFunc(state.keys, signed)
 	if at < 0 && state.request != nil {
@@ -132,6 +135,7 @@ func (i *issuer) signerOf(ctx context.Context, jws *jose.JSONWebSignature) (dige
 		}
 		at = slices.IndexFunc(state.keys, signed)
 	}
+
 	switch {
 	case at >= 0:
 		return state.keys[at].fingerprint, nil
@@ -146,12 +150,14 @@ func (i *issuer) fetch(ctx context.Context) ([]signingKey, error) {
 	if i.KeyFile != "" {
 		return i.readKeyFile()
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	token, err := i.token()
 	if err != nil {
 		return nil, err
 	}
+
 	data, err := i.get(ctx, strings.TrimSuffix(i.DiscoveryURL, "/")+"/.well-known/openid-configuration", token)
 	if err != nil {
 		return nil, err
@@ -163,6 +169,7 @@ func (i *issuer) fetch(ctx context.Context) ([]signingKey, error) {
 	if json.Unmarshal(data, &discovery) != nil || discovery.Issuer != i.URL {
 		return nil, fmt.Errorf("the discovery document names the issuer %q, not %q; correct the URL", discovery.Issuer, i.URL)
 	}
+
 	home, homeErr := url.Parse(i.DiscoveryURL)
 	keysURL, err := url.Parse(discovery.KeysURL)
 	if err := errors.Join(homeErr, err); err != nil {
@@ -178,6 +185,7 @@ func (i *issuer) fetch(ctx context.Context) ([]signingKey, error) {
 			return keys, homeErr
 		}
 	}
+
 	keys, err := i.getKeys(ctx, discovery.KeysURL, "")
 	if err != nil {
 		return nil, errors.Join(homeErr, err)

@@ -161,6 +161,7 @@ func (a *Authenticator) FinishSignIn(ctx context.Context, provider, secret strin
 	case refusal != "":
 		return nil, s.refused(refusal)
 	}
+
 	if s.config.ClientSecret, err = s.Console.secret(); err != nil {
 		return nil, err
 	}
@@ -168,6 +169,7 @@ func (a *Authenticator) FinishSignIn(ctx context.Context, provider, secret strin
 	if err != nil {
 		return nil, err
 	}
+
 	// The session outlives the ID token and the key that signed it.
 	c.signer = s.origin
 	c.expires = time.Time{}
@@ -183,6 +185,7 @@ func (a *Authenticator) FinishSignIn(ctx context.Context, provider, secret strin
 		return nil, &Error{Unmapped, fmt.Sprintf("you signed in, but have no grants; ask the server's operator to add subjects: {%s: [%q]}%s",
 			s.name, c.identities[0].value, advice)}
 	}
+
 	return c.reference()
 }
 

@@ -107,6 +107,7 @@ func (a *Authenticator) verifyCertificate(presented []*x509.Certificate) (creden
 	if err != nil {
 		return credential{}, &Error{Invalid, "the client certificate is not trusted (" + err.Error() + "); reconnect with a new one"}
 	}
+
 	chain := chains[0]
 	c := credential{signer: sha256.Sum256(chain[len(chain)-1].Raw), expires: leaf.NotAfter}
 	for _, cert := range chain {
@@ -114,6 +115,7 @@ func (a *Authenticator) verifyCertificate(presented []*x509.Certificate) (creden
 			c.expires = cert.NotAfter
 		}
 	}
+
 	for _, uri := range leaf.URIs {
 		c.identities = append(c.identities, identity{certificateURI, uri.String()})
 	}

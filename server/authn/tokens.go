@@ -145,6 +145,7 @@ func editPrincipals(path string, edit func(f authFile, principals *yaml.Node) (a
 		if err != nil {
 			return nil, err
 		}
+
 		if err := yaml.Unmarshal(data, &document); err != nil {
 			return nil, err
 		}
@@ -152,6 +153,7 @@ func editPrincipals(path string, edit func(f authFile, principals *yaml.Node) (a
 		if err != nil {
 			return nil, err
 		}
+
 		placeLineComments(&document)
 		var out bytes.Buffer
 		encoder := yaml.NewEncoder(&out)
@@ -159,6 +161,7 @@ func editPrincipals(path string, edit func(f authFile, principals *yaml.Node) (a
 		if err := errors.Join(encoder.Encode(&document), encoder.Close()); err != nil {
 			return nil, err
 		}
+
 		after, _, err := parse(out.Bytes())
 		if err == nil && len(after.tokens()) != len(before.tokens())+added {
 			err = errors.New("the principal is defined through a YAML alias; replace the alias with its value")

@@ -55,11 +55,13 @@ func Parse(data []byte, opts ParseOptions) (*Config, error) {
 	if opts.Getenv == nil {
 		opts.Getenv = os.Getenv
 	}
+
 	p := &parser{ParseOptions: opts, messageEnv: expr.NewEnv(false), sourceEnv: expr.NewEnv(true)}
 	sections, err := p.sections(data)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Config{queues: queuePlans{}}
 	// Parse the destinations first, because a router's routes can refer to a destination by name.
 	if c.destinations, err = parseEach(c, sections["destinations"], parseDestination); err != nil {
@@ -74,6 +76,7 @@ func Parse(data []byte, opts ParseOptions) (*Config, error) {
 	if c.schedules, err = parseEach(c, sections["schedules"], parseSchedule); err != nil {
 		return nil, err
 	}
+
 	// Build the redactor, which removes secrets from error text. It must try longer secrets first,
 	// because one secret may contain another.
 	slices.SortFunc(p.secrets, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
@@ -128,6 +131,7 @@ func (p *parser) sections(data []byte) (map[string][]*Section, error) {
 	if err := p.decode(document.Content[0], "", reflect.ValueOf(&top).Elem()); err != nil && document.Content[0].Tag != "!!null" {
 		return nil, err
 	}
+
 	sections := map[string][]*Section{}
 	for _, key := range slices.Sorted(maps.Keys(top)) {
 		node := top[key]
@@ -137,10 +141,12 @@ func (p *parser) sections(data []byte) (map[string][]*Section, error) {
 		if !slices.Contains(Sections(), key) {
 			return nil, fmt.Errorf("%s: unknown key; the relay's sections are %s", key, strings.Join(Sections(), ", "))
 		}
+
 		var entries map[string]yaml.Node
 		if err := p.decode(&node, key, reflect.ValueOf(&entries).Elem()); err != nil && node.Tag != "!!null" {
 			return nil, err
 		}
+
 		for _, name := range slices.Sorted(maps.Keys(entries)) {
 			s := &Section{Name: name, path: key + "." + name, node: new(entries[name]), parser: p}
 			if !stageName.MatchString(name) {

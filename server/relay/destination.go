@@ -91,6 +91,7 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	d := &destination{
 		stage:          stage{kind: KindDestination, name: s.Name, queue: spec.Queue.Queue, gracePeriod: spec.GracePeriod},
 		protocol:       protocol,
@@ -99,6 +100,7 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 		cloudEvents:    spec.Format == "cloudevents",
 		sendAttributes: spec.SendAttributes,
 	}
+
 	if d.timeout == 0 {
 		return nil, s.Errorf("timeout", "must be positive")
 	}
@@ -108,23 +110,27 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 	if d.unroutable = spec.Unroutable; !slices.Contains([]string{"", "retry", "drop", "dead-letter"}, d.unroutable) {
 		return nil, s.Errorf("unroutable", "is %q; use retry, drop or dead-letter", d.unroutable)
 	}
+
 	if err := d.streaks.init(); err != nil {
 		return nil, err
 	}
 	if err := d.checkHeaders(s); err != nil {
 		return nil, err
 	}
+
 	if d.concurrency, err = parseConcurrency(s, spec.Concurrency); err != nil {
 		return nil, err
 	}
 	if d.transform, err = s.transform(s.parser.messageEnv, "", spec.Transform); err != nil {
 		return nil, err
 	}
+
 	plan, err := c.queues.consume(s, spec.Queue)
 	if err != nil {
 		return nil, err
 	}
 	plan.attempts = destinationAttempts
+
 	d.sender, err = protocol.NewSender(section)
 	return d, err
 }
@@ -172,6 +178,7 @@ func (d *destination) handle(ctx context.Context, m *storage.Claimed) broker.Set
 	if err != nil {
 		return d.deadLetter(err.DeadCode, err)
 	}
+
 	address := d.sender.AddressKey(delivery)
 	to := recipientOf(address, m.Message.GroupKey)
 	failure := d.send(ctx, delivery)
@@ -180,16 +187,19 @@ func (d *destination) handle(ctx context.Context, m *storage.Claimed) broker.Set
 		d.streaks.end(to)
 		return broker.Settlement{Action: storage.ActionComplete}
 	}
+
 	if ctx.Err() != nil { // the worker interrupted the send, so the peer is not at fault
 		return broker.Settlement{Action: storage.ActionRetry, Error: context.Cause(ctx).Error()}
 	}
 	d.failed(ctx, "send failed", failure)
+
 	policy := cmp.Or(d.unroutable, "dead-letter")
 	if d.unroutable == "" && address == "" {
 		// A fixed address that leads nowhere fails every message, so waiting for its repair blocks
 		// nothing.
 		policy = "retry"
 	}
+
 	var s broker.Settlement
 	switch {
 	case failure.DeadCode != "" && delivery.StatusCode == 0:
@@ -207,6 +217,7 @@ func (d *destination) handle(ctx context.Context, m *storage.Claimed) broker.Set
 	default:
 		s = d.deadLetter(CodeUnroutable, failure)
 	}
+
 	d.streaks.end(to)
 	return s
 }

@@ -79,6 +79,7 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 	if out.Tombstone && len(body) > 0 {
 		return nil, &SendError{Err: errors.New("a tombstone cannot have a payload; remove the payload or the attribute " + expr.TombstoneAttribute), DeadCode: CodeInvalidMessage}
 	}
+
 	out.Headers = make(map[string]string, 8+len(d.sendAttributes)+len(d.headers))
 	for _, name := range d.sendAttributes {
 		d.addAttribute(out, m.Attributes, name)
@@ -87,6 +88,7 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 	if out.Tombstone {
 		out.Headers["X-Tombstone"] = "true"
 	}
+
 	if key, ok := attribute(attributes, keyAttribute); ok {
 		out.Key = key
 		out.EmptyKey = key == ""
@@ -96,9 +98,11 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 	} else if _, ok := attributes[keyAttribute+binarySuffix]; ok {
 		return nil, &SendError{Err: errors.New("attribute " + keyAttribute + binarySuffix + " is not valid base64"), DeadCode: CodeInvalidMessage}
 	}
+
 	if !hasType(contentType, StructuredType) && !hasType(contentType, batchType) { // those hold their own attributes
 		d.addEventHeaders(out, m, attributes)
 	}
+
 	if !d.protocol.TextHeaders {
 		return out, nil
 	}
@@ -171,6 +175,7 @@ func (d *destination) addEventHeaders(out *Delivery, m *storage.Message, attribu
 			event["time"] = m.CreateTime.UTC().Format(time.RFC3339Nano)
 		}
 	}
+
 	for stored := range attributes {
 		if name, ok := strings.CutPrefix(strings.TrimSuffix(stored, binarySuffix), eventPrefix); ok && isEventAttribute(name) {
 			value, _ := attribute(attributes, eventPrefix+name)
@@ -180,11 +185,13 @@ func (d *destination) addEventHeaders(out *Delivery, m *storage.Message, attribu
 			event[name] = value
 		}
 	}
+
 	for name := range out.Headers { // the destination's options take precedence
 		if name, ok := strings.CutPrefix(strings.ToLower(name), strings.ToLower(d.protocol.CloudEventsPrefix)); ok {
 			delete(event, name)
 		}
 	}
+
 	for name, value := range event {
 		out.Headers[d.protocol.CloudEventsPrefix+name] = value
 	}

@@ -28,6 +28,7 @@ func newMetrics(r *Relay) *metrics {
 		m.collectors = append(m.collectors, c)
 		return c
 	}
+
 	m.outboxMessages = counter("queuebox_outbox_messages_total",
 		"[STABLE] Claimed messages by outcome: `sent`, `retried`, `dead`, `dropped` (unroutable), `released` (put "+
 			"back without using an attempt) or `cancelled`.", "destination", "status")
@@ -48,12 +49,14 @@ func newMetrics(r *Relay) *metrics {
 	m.transformFailures = counter("queuebox_transform_failures_total",
 		"[STABLE] Failed evaluations of a `transform` expression, by where they ran: `source`, `router` or "+
 			"`destination`.", "stage")
+
 	m.publishDuration = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "queuebox_outbox_publish_duration_seconds",
 		Help:    "[STABLE] Duration of a delivery, whether or not it succeeded.",
 		Buckets: []float64{.001, .005, .025, .1, .5, 2.5, 10, 30},
 	}, []string{"destination"})
 	m.collectors = append(m.collectors, m.publishDuration)
+
 	m.held = prometheus.NewDesc("queuebox_outbox_held",
 		"[STABLE] 1 while this replica holds the whole destination.", []string{"destination"}, nil)
 	m.oldestPending = prometheus.NewDesc("queuebox_outbox_oldest_pending_age_seconds",
@@ -81,6 +84,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	for _, c := range m.collectors {
 		c.Collect(ch)
 	}
+
 	for _, runner := range m.relay.config.Load().stages() {
 		s := runner.base()
 		disabled := 0.0
@@ -89,6 +93,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 		}
 		ch <- prometheus.MustNewConstMetric(m.disabled, prometheus.GaugeValue, disabled, string(s.kind), s.name)
 	}
+
 	for _, s := range m.relay.config.Load().sources {
 		if s.consumer != nil {
 			connected := 0.0
@@ -98,6 +103,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(m.connected, prometheus.GaugeValue, connected, s.name)
 		}
 	}
+
 	destinations := m.relay.config.Load().destinations
 	if len(destinations) == 0 {
 		return

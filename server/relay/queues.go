@@ -263,6 +263,7 @@ func (s *stage) check(ctx context.Context) {
 	for i := 0; i < len(s.otherQueues) && err == nil; i++ {
 		_, err = s.prepareQueue(ctx, s.otherQueues[i])
 	}
+
 	var problem *api.Error
 	if err != nil {
 		problem = &api.Error{Reason: api.ReasonStorageUnavailable, Message: err.Error()}
@@ -270,11 +271,13 @@ func (s *stage) check(ctx context.Context) {
 			problem.Message = "cannot prepare a queue: " + cause.Message // observers see this text
 		}
 	}
+
 	if problem == nil {
 		s.clear(api.CauseStageDisabled)
 	} else {
 		s.raise(fault.Fault{Cause: api.CauseStageDisabled, Grace: fault.UsualGrace, Description: fmt.Sprintf("The %s %q is disabled: %s.", s.kind, s.name, problem.Message)})
 	}
+
 	switch previous := s.disabled.Swap(problem); {
 	case ctx.Err() != nil: // the relay is stopping
 	case problem != nil && (previous == nil || previous.Message != problem.Message):
@@ -282,6 +285,7 @@ func (s *stage) check(ctx context.Context) {
 	case problem == nil && previous != nil:
 		s.log.InfoContext(ctx, "relay stage enabled")
 	}
+
 	if s.definition != nil {
 		s.relay.scheduler.SetDisabled(s.definition, s.disabledError())
 	}

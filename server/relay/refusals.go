@@ -102,6 +102,7 @@ func (s *Source) ReportUnverified(ctx context.Context, reason string, err error)
 	if errors.Is(err, ErrAnonymous) {
 		unverified, gap = &r.anonymous, anonymousGap
 	}
+
 	r.mu.Lock()
 	unverified.add(now, gap)
 	seen := *unverified
@@ -124,11 +125,13 @@ func (s *Source) ReportUnverified(ctx context.Context, reason string, err error)
 	case compare:
 		unverified.problem = true
 	}
+
 	if unverified.problem {
 		r.problemUntil = now.Add(refusalLasts)
 	} else if now.Before(r.problemUntil) {
 		return // a notice must not replace the problem
 	}
+
 	s.faultMu.RLock()
 	defer s.faultMu.RUnlock()
 	if !s.replaced {

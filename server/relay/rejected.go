@@ -65,6 +65,7 @@ func (s *Source) rejected(e *Event, r *Rejection) pending {
 		return !isAttribute && (isCredential(name) || s.config.redactor.Replace(value) != value)
 	})
 	envelope, _ := json.Marshal(kept.mapText(escape)) // cannot fail
+
 	body := e.Body[:min(int64(len(e.Body)), s.MaxBodyBytes())]
 	truncated := len(body) < len(e.Body)
 	firstLine := envelope
@@ -73,6 +74,7 @@ func (s *Source) rejected(e *Event, r *Rejection) pending {
 		truncated = true
 	}
 	payload := slices.Concat(firstLine, []byte("\n"), body)
+
 	attributes := map[string]string{
 		"source":    s.name,
 		"reason":    r.Code,
@@ -89,6 +91,7 @@ func (s *Source) rejected(e *Event, r *Rejection) pending {
 	} else if id == "" {
 		id = rand.Text() // such events are not deduplicated
 	}
+
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q%x", []string{s.name, id, cloudEvent[eventPrefix+"source"], e.Topic, e.Key}, sha256.Sum256(e.Body)))
 	return pending{e, storage.NewMessage{
 		Queue: s.rejectedQueue(), Payload: payload, Attributes: attributes,

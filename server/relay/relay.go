@@ -107,6 +107,7 @@ func New(c *Config, parts *replica.Replica, opts Options) (*Relay, error) {
 
 		startedOnce: make(chan struct{}),
 	}
+
 	if c == nil {
 		c = &Config{}
 	}
@@ -116,6 +117,7 @@ func New(c *Config, parts *replica.Replica, opts Options) (*Relay, error) {
 	if err := opts.Registry.Register(r.metrics); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
+
 	r.diagnoser.HasSource = r.hasSource
 	parts.ReplayRejected = r.replayRejected
 	return r, nil

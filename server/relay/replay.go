@@ -28,12 +28,14 @@ func (r *Relay) replayRejected(ctx context.Context, c access.Caller, req api.Rej
 	defer func() {
 		r.access.Audit(ctx, c, req.Queue, err, "max_messages", req.MaxMessages, "dry_run", req.DryRun, "count", res.Count, "more", res.More)
 	}()
+
 	var v api.Validator
 	v.Queue("queue", req.Queue)
 	v.NonNegative("max_messages", req.MaxMessages)
 	if err := v.Err(); err != nil {
 		return res, err
 	}
+
 	if _, err := r.catalog.For(c).Queue(ctx, req.Queue); err != nil {
 		return res, err
 	}
@@ -53,6 +55,7 @@ func (r *Relay) replayRejected(ctx context.Context, c access.Caller, req api.Rej
 		return res, api.InvalidField(api.ReasonInvalidArgument, "queue", "keeps its rejected events in %q, which would block or delete them; "+
 			"resume that queue and update it with --ordering=skip-dead --dead-retention=unlimited", kept.Name)
 	}
+
 	deadline := admin.BulkDeadline(ctx, r.now())
 	if req.ResumeToken == "" {
 		// A redriven message keeps its position, so the ordering key restores the original order.
@@ -61,6 +64,7 @@ func (r *Relay) replayRejected(ctx context.Context, c access.Caller, req api.Rej
 			return api.RejectedReplayResult{More: true}, err
 		}
 	}
+
 	res, err = r.reprocessUntil(ctx, self, req, &kept, deadline)
 	if err != nil && res.Count > 0 {
 		// Report the progress. The next request meets a lasting error again.
@@ -80,6 +84,7 @@ func (r *Relay) reprocessUntil(ctx context.Context, self access.Caller, req api.
 		if err != nil {
 			return res, err
 		}
+
 		if len(got.Messages) == 0 {
 			// Another replay, possibly one that has crashed, may hold the oldest event.
 			claim.Wait = replayWait
@@ -88,6 +93,7 @@ func (r *Relay) reprocessUntil(ctx context.Context, self access.Caller, req api.
 			}
 			continue
 		}
+
 		m := &got.Messages[0]
 		if m.Reclaimed {
 			// Older events that were redriven during the lease go first only after a settlement.
@@ -97,6 +103,7 @@ func (r *Relay) reprocessUntil(ctx context.Context, self access.Caller, req api.
 			}
 			continue
 		}
+
 		outcome, err := r.reprocess(context.WithoutCancel(ctx), self, req.Queue, m)
 		if err != nil {
 			return res, err
@@ -128,6 +135,7 @@ func (r *Relay) reprocess(ctx context.Context, c access.Caller, queue string, m 
 		res, _, err := r.broker.SettleOne(ctx, c, s)
 		return res, err
 	}
+
 	all := r.config.Load().sources
 	name := m.Message.Attributes["source"]
 	i := slices.IndexFunc(all, func(s *Source) bool { return s.name == name && s.queue == queue })
@@ -139,6 +147,7 @@ func (r *Relay) reprocess(ctx context.Context, c access.Caller, queue string, m 
 		all[i].identify(e)
 		message, rejection = all[i].convert(e, all[i].webhook != nil, all[i].countTransformFailure) //nolint:contextcheck // as in Accept
 	}
+
 	status := StatusFiltered
 	if message != nil {
 		var res storage.Settled
@@ -150,6 +159,7 @@ func (r *Relay) reprocess(ctx context.Context, c access.Caller, queue string, m 
 		}
 		status, rejection = classify(err)
 	}
+
 	switch {
 	case rejection != nil:
 		status = StatusRejected

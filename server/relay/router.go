@@ -73,6 +73,7 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 	if err := s.Decode(&spec); err != nil {
 		return nil, err
 	}
+
 	r := &router{
 		stage:    stage{kind: KindRouter, name: s.Name, queue: spec.Queue.Queue, gracePeriod: spec.GracePeriod},
 		matchAll: spec.Match == "all",
@@ -84,16 +85,19 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 	if len(spec.Routes) == 0 {
 		return nil, s.Errorf("routes", "is required")
 	}
+
 	_, err := c.queues.consume(s, spec.Queue)
 	if err != nil {
 		return nil, err
 	}
+
 	for i, rs := range spec.Routes {
 		rt := &r.routes[i]
 		path := fmt.Sprintf("routes[%d]", i)
 		if rs.To == nil {
 			return nil, s.Errorf(path+".to", "is required; to discard the matching messages, use []")
 		}
+
 		for k, target := range rs.To {
 			if d := slices.IndexFunc(c.destinations, func(d *destination) bool { return d.name == target }); d >= 0 {
 				target = c.destinations[d].queue
@@ -107,6 +111,7 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 			rt.queues = append(rt.queues, target)
 			s.parser.depend(path, target)
 		}
+
 		if rt.when, err = s.compile(s.parser.messageEnv, path+".when", rs.When, expr.Condition); err != nil {
 			return nil, err
 		}
@@ -117,6 +122,7 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 		rt.leaveGroup = rs.LeaveGroup
 		rt.leaveBatch = rs.LeaveBatch
 	}
+
 	r.concurrency, err = parseConcurrency(s, spec.Concurrency)
 	return r, err
 }
@@ -215,6 +221,7 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 		} else if !ok {
 			continue
 		}
+
 		routed, _ := m.Copy(storage.CopyRouted)
 		var err error
 		routed.Payload, routed.ContentType, routed.Attributes, err = rt.transform.apply(in, countTransformFailure)
@@ -224,17 +231,20 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 		routed.Metadata = metadata
 		routed.LeaveGroup = rt.leaveGroup
 		routed.LeaveBatch = rt.leaveBatch
+
 		for _, queue := range rt.queues {
 			if !slices.ContainsFunc(copies, func(c storage.NewMessage) bool { return c.Queue == queue }) {
 				routed.Queue = queue
 				copies = append(copies, routed)
 			}
 		}
+
 		matched = true
 		if !r.matchAll {
 			break
 		}
 	}
+
 	if !matched {
 		return nil, CodeNoRoute, fmt.Errorf("no route of router %s matches this message; check its attribute topic", r.name)
 	}

@@ -171,6 +171,7 @@ func (p *parser) decode(node *yaml.Node, path string, v reflect.Value) error {
 		node = node.Alias
 	}
 	p.depend(path, node.Value)
+
 	invalid := func(want string) error { return fmt.Errorf("%s: want %s (line %d)", path, want, node.Line) }
 	switch target := v.Addr().Interface().(type) {
 	case *yaml.Node:
@@ -190,6 +191,7 @@ func (p *parser) decode(node *yaml.Node, path string, v reflect.Value) error {
 		}
 		return nil
 	}
+
 	switch v.Kind() {
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
@@ -230,6 +232,7 @@ func (p *parser) decodeMapping(node *yaml.Node, path string, v reflect.Value) er
 	if v.Kind() == reflect.Struct {
 		rest = structFields(v, fields)
 	}
+
 	seen := map[string]bool{}
 	for i := 0; i < len(node.Content); i += 2 {
 		key, value := node.Content[i].Value, node.Content[i+1]
@@ -243,10 +246,12 @@ func (p *parser) decodeMapping(node *yaml.Node, path string, v reflect.Value) er
 		case !known:
 			field = reflect.New(rest.Type().Elem()).Elem()
 		}
+
 		seen[key] = true
 		if err := p.decode(value, at, field); err != nil {
 			return err
 		}
+
 		if !known {
 			if rest.IsNil() {
 				rest.Set(reflect.MakeMap(rest.Type()))

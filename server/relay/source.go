@@ -81,6 +81,7 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	src := &Source{
 		stage:     stage{kind: KindSource, name: s.Name, queue: spec.Queue.Queue},
 		protocol:  protocol,
@@ -93,6 +94,7 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 		}
 		src.keepHeaders = append(src.keepHeaders, name)
 	}
+
 	env := s.parser.sourceEnv
 	var errs [6]error
 	src.filter, errs[0] = s.compile(env, "filter", spec.Filter, expr.Condition)
@@ -104,11 +106,13 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 	if err := cmp.Or(errs[:]...); err != nil {
 		return nil, err
 	}
+
 	plan, err := c.queues.use(s, "queue", spec.Queue)
 	if err != nil {
 		return nil, err
 	}
 	src.retention = plan.deduplicate(s, "dedup-window", spec.DedupWindow)
+
 	receiver, err := protocol.NewReceiver(section)
 	if err != nil {
 		return nil, err
@@ -120,6 +124,7 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 		src.otherQueues = []string{src.rejectedQueue()}
 		src.consumer = receiver.(Consumer)
 	}
+
 	if plan, err = c.queues.use(s, "queue", queueSpec{Queue: src.rejectedQueue()}); err == nil {
 		plan.rejected = true
 	}
@@ -386,6 +391,7 @@ func (s *Source) enqueue(ctx context.Context, batch []pending) error {
 		for i := range batch {
 			messages[i] = batch[i].message
 		}
+
 		res, err := s.store(ctx, messages...)
 		switch status, rejection := classify(err); {
 		case err == nil:
@@ -437,6 +443,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	} else if !ok {
 		return nil, nil
 	}
+
 	key := cmp.Or(e.DeliveryID, e.BrokerID)
 	if source, id := in.Attributes[eventPrefix+"source"], in.Attributes[eventPrefix+"id"]; e.DeliveryID == "" && source != "" && id != "" {
 		// The space is an unambiguous separator, because a CloudEvents source is a URI reference
@@ -452,6 +459,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	case key == "" && needsKey:
 		return reject(CodeMissingKey, errors.New("the request has no delivery id; send an Idempotency-Key header, or set idempotency-key on the source"))
 	}
+
 	m := &storage.NewMessage{Queue: s.queue, Delay: s.delay, Metadata: traceOf(in.Headers)}
 	topic, err := s.topic.Text(in, in.Topic)
 	if err != nil {
@@ -468,6 +476,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	if m.Payload, m.ContentType, m.Attributes, err = s.transform.apply(in, countTransformFailure); err != nil {
 		return reject(CodeExpressionFailed, err)
 	}
+
 	m.OrderingKey = fit(orderingKey, api.MaxNameBytes)
 	m.GroupKey = fit(groupKey, api.MaxNameBytes)
 	if topic != "" {
@@ -476,6 +485,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	if recordKey := cmp.Or(orderingKey, e.Key); (e.Key != "" && recordKey != m.OrderingKey) || (e.EmptyKey && recordKey == "") {
 		setAttribute(m.Attributes, keyAttribute, recordKey)
 	}
+
 	m.Metadata[sourceMetadata] = s.name
 	if key != "" {
 		m.IdempotencyKey = s.scopedKey(key)

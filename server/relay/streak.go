@@ -153,6 +153,7 @@ func (d *destination) report(ctx context.Context) {
 			d.streaks.forget(s)
 			continue
 		}
+
 		what := fmt.Sprintf("Deliveries to %q are failing", d.name)
 		if s.recipient != (recipient{}) {
 			what += fmt.Sprintf(" for %d of its addresses or groups", len(lasting)-i)
@@ -161,6 +162,7 @@ func (d *destination) report(ctx context.Context) {
 		if status := httpStatus.FindString(s.text); status != "" {
 			summary += " The last response was " + status + "."
 		}
+
 		// The error can contain a response body, so quote it and limit its length.
 		d.raise(fault.Fault{
 			Cause:       api.CauseDestinationFailing,
@@ -172,6 +174,7 @@ func (d *destination) report(ctx context.Context) {
 		d.failing = true
 		return
 	}
+
 	if d.failing || held == "" { // a notice must not replace the record of a failure
 		d.clear(api.CauseDestinationFailing)
 	}

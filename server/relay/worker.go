@@ -128,6 +128,7 @@ func (w *worker) claim(ctx context.Context) error {
 			return nil
 		}
 	}
+
 	w.handler.ready(ctx)
 	res, err := w.relay.broker.Claim(ctx, w.caller(), broker.ClaimRequest{
 		Queue:       w.queue,
@@ -146,6 +147,7 @@ func (w *worker) claim(ctx context.Context) error {
 		// While the server is shutting down, Claim returns at once. Sleep to avoid a busy loop.
 		_ = retry.Sleep(ctx, time.Second)
 	}
+
 	now := res.LeaseClock()
 	for i := range res.Messages {
 		m := new(res.Messages[i]) // a copy, so that a long job does not keep the other payloads in memory
@@ -165,16 +167,19 @@ func (w *worker) start(m *storage.Claimed, remaining time.Duration) {
 	ctx, cancel := context.WithCancelCause(w.work)
 	j := &job{claim: api.RefOf(*m), cancel: cancel, done: make(chan struct{})}
 	j.expiry = time.AfterFunc(remaining, func() { w.lose(j) })
+
 	w.mu.Lock()
 	previous := w.jobs[m.Message.Ref]
 	w.jobs[m.Message.Ref] = j
 	w.mu.Unlock()
+
 	w.unfinished.Go(func() {
 		if previous != nil {
 			// The message is being redelivered, so its previous claim has ended (K8).
 			w.lose(previous)
 			<-previous.done
 		}
+
 		freeSlot := sync.OnceFunc(w.freeSlot)
 		if delay, keep := w.handler.held(ctx, &m.Message); delay > 0 {
 			m.Message.Payload = nil
@@ -182,6 +187,7 @@ func (w *worker) start(m *storage.Claimed, remaining time.Duration) {
 		} else {
 			w.process(ctx, j, m)
 		}
+
 		j.expiry.Stop()
 		cancel(nil)
 		w.mu.Lock()
@@ -277,10 +283,12 @@ func (w *worker) settleJob(j *job, s broker.Settlement) bool {
 		if !w.beginSettlement(j) {
 			return false
 		}
+
 		s.Queue = w.queue
 		s.Claim = j.claim
 		s.ExistingQueuesOnly = true
 		s.UnlimitedFollowUps = true
+
 		var res storage.Settled
 		err := w.withQueues(w.settle, s.FollowUps, func(c access.Caller) (err error) {
 			res, _, err = w.relay.broker.SettleOne(w.settle, c, s)
@@ -330,9 +338,11 @@ func (w *worker) renew(ctx context.Context) error {
 		}
 	}
 	w.mu.Unlock()
+
 	if len(jobs) == 0 {
 		return nil
 	}
+
 	renewals := make([]broker.Renewal, len(jobs))
 	for i, j := range jobs {
 		renewals[i].Claim = j.claim
@@ -341,6 +351,7 @@ func (w *worker) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for i, item := range res.Items {
 		j := jobs[i]
 		switch {

@@ -269,6 +269,7 @@ func (f AuditedFilter) LogValue() slog.Value {
 			attrs = append(attrs, slog.String(key, AuditText(value)))
 		}
 	}
+
 	states := make([]string, len(f.States))
 	reasons := make([]string, len(f.DeadReasons))
 	for i, s := range f.States {
@@ -277,6 +278,7 @@ func (f AuditedFilter) LogValue() slog.Value {
 	for i, r := range f.DeadReasons {
 		reasons[i] = api.DeadReasonName(r)
 	}
+
 	const hidden = "(hidden)"
 	add("states", len(states) > 0, states)
 	add("statuses", len(f.Statuses) > 0, f.Statuses)

@@ -143,6 +143,7 @@ func (a *Admin) Purge(ctx context.Context, c access.Caller, req BulkRequest) (re
 		return res, err
 	}
 	defer func() { a.auditBulk(ctx, c, req, res, err) }()
+
 	r := &run{Admin: a, caller: c, req: req}
 	r.op = operation{
 		name:     "purge",
@@ -161,9 +162,11 @@ func (a *Admin) Purge(ctx context.Context, c access.Caller, req BulkRequest) (re
 	if len(req.Filter.States)+len(req.Filter.Statuses) > 0 {
 		r.op.eligible = []storage.State{storage.StatePending, storage.StateCompleted, storage.StateDead, storage.StateCancelled}
 	}
+
 	if err := r.open(ctx, &api.Validator{}); err != nil {
 		return res, err
 	}
+
 	res, err = r.serve(ctx)
 	if res.Count > 0 && !req.DryRun {
 		a.db.MarkRepair(ctx, r.queue.ID, store.RepairPurge)
@@ -264,12 +267,14 @@ func (a *Admin) Reschedule(ctx context.Context, c access.Caller, req RescheduleR
 		}
 		a.auditBulk(ctx, c, req.BulkRequest, res.BulkResult, err, "available_time", when, "allow_earlier", req.AllowEarlier)
 	}()
+
 	var v api.Validator
 	v.Delay("delay_ms", req.Delay)
 	req.AvailableTime = v.Time("available_time", req.AvailableTime)
 	if req.Delay != 0 && !req.AvailableTime.IsZero() {
 		v.Invalid("available_time", "cannot be combined with delay_ms; set only one")
 	}
+
 	r := &run{Admin: a, caller: c, req: req.BulkRequest}
 	r.op = operation{
 		name:     "reschedule",
@@ -289,6 +294,7 @@ func (a *Admin) Reschedule(ctx context.Context, c access.Caller, req RescheduleR
 			return !m.Delayed(now) || m.ClaimTime.After(r.state.Began)
 		},
 	}
+
 	if err := r.open(ctx, &v); err != nil {
 		return res, err
 	}
@@ -296,6 +302,7 @@ func (a *Admin) Reschedule(ctx context.Context, c access.Caller, req RescheduleR
 		return res, api.InvalidField(api.ReasonInvalidArgument, "available_time",
 			"is in the past, so it would postpone nothing; to deliver the messages now, omit it or set allow_earlier")
 	}
+
 	res.BulkResult, err = r.serve(ctx)
 	res.AvailableTime = req.readyTime(&r.state)
 	return res, err

@@ -56,6 +56,7 @@ func (a *Admin) declareQueue(ctx context.Context, c access.Caller, name string, 
 	if ctx, err = a.access.Begin(ctx, &c, access.ActDeclareQueue); err != nil {
 		return res, err
 	}
+
 	worker := c.As(access.ActClaim)
 	res, err = a.declare(ctx, c, declaration{
 		queue:         name,
@@ -67,6 +68,7 @@ func (a *Admin) declareQueue(ctx context.Context, c access.Caller, name string, 
 		replace:       a.cfg.CreateQueues && a.access.Permits(&worker, name),
 		replaceUnused: a.cfg.CreateQueues && deferring,
 	})
+
 	const policy = "retry_policy."
 	if invalid, ok := errors.AsType[*api.Error](err); ok && invalid.Reason == api.ReasonInvalidArgument && len(invalid.Violations) > 0 {
 		v := api.Validator{Violations: invalid.Violations}
@@ -75,6 +77,7 @@ func (a *Admin) declareQueue(ctx context.Context, c access.Caller, name string, 
 		}
 		return res, v.Err()
 	}
+
 	for i := range res.Differences {
 		d := &res.Differences[i]
 		d.Field = strings.TrimPrefix(d.Field, policy)
@@ -130,6 +133,7 @@ func (a *Admin) declare(ctx context.Context, c access.Caller, d declaration) (De
 	if err := api.CheckDeclaration(d.settings, d.defaults); err != nil {
 		return Declared{}, err
 	}
+
 	var version int64 // of the queue as it was found
 	q, err := a.change(ctx, c, d.queue, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
 		old, err := store.GetQueue(ctx, d.queue)
@@ -140,9 +144,11 @@ func (a *Admin) declare(ctx context.Context, c access.Caller, d declaration) (De
 		if err != nil {
 			return old, err
 		}
+
 		if allowed, err := a.mayReplace(ctx, &d, &old); err != nil || !allowed {
 			return old, err
 		}
+
 		s, err := api.Declare(old.QueueSettings, d.defaults, d.owner, d.settings, d.deferring)
 		if err != nil {
 			return old, err
@@ -152,6 +158,7 @@ func (a *Admin) declare(ctx context.Context, c access.Caller, d declaration) (De
 	if err != nil {
 		return Declared{}, err
 	}
+
 	applied := q.Version != version
 	if applied {
 		a.access.Audit(ctx, c, d.queue, nil, "settings", access.AuditText(d.settings.String()))

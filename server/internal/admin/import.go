@@ -48,6 +48,7 @@ func (a *Admin) Import(ctx context.Context, c access.Caller, queue string, items
 	if ctx, err = a.access.Begin(ctx, &c, access.ActImportMessages); err != nil {
 		return res, err
 	}
+
 	if err := a.validateImport(ctx, queue, items); err != nil {
 		return res, err
 	}
@@ -57,9 +58,11 @@ func (a *Admin) Import(ctx context.Context, c access.Caller, queue string, items
 	defer func() {
 		a.access.Audit(ctx, c, queue, err, "messages", len(items), "count", res.Imported, "duplicates", res.Duplicates)
 	}()
+
 	if len(items) == 0 {
 		return res, nil
 	}
+
 	q, err := a.findOrCreate(ctx, c, queue)
 	if err != nil {
 		return res, err
@@ -68,6 +71,7 @@ func (a *Admin) Import(ctx context.Context, c access.Caller, queue string, items
 	if err != nil {
 		return res, err
 	}
+
 	if len(batch.messages) > 0 {
 		if res.Imported, err = batch.store(ctx, &c); err != nil {
 			return res, err

@@ -77,6 +77,7 @@ func (a *Admin) ListMessages(ctx context.Context, c access.Caller, r ListRequest
 	defer func() {
 		a.access.AuditRead(ctx, c, r.Queue, access.HasContent(ms...), err, "filter", access.AuditedFilter(r.Filter), "count", len(ms))
 	}()
+
 	var v api.Validator
 	v.Queue("queue", r.Queue)
 	size := v.PageSize(r.Page.Size)
@@ -91,6 +92,7 @@ func (a *Admin) ListMessages(ctx context.Context, c access.Caller, r ListRequest
 	if err := v.Err(); err != nil {
 		return nil, "", err
 	}
+
 	q, err := a.catalog.For(c).Queue(ctx, r.Queue)
 	if err != nil {
 		return nil, "", err
@@ -101,6 +103,7 @@ func (a *Admin) ListMessages(ctx context.Context, c access.Caller, r ListRequest
 	if !api.Restrict(&p, q, refs) {
 		return nil, "", nil
 	}
+
 	p.Payload = r.IncludePayload
 	p.Preview = r.IncludePreview && a.access.MayRead(c, q.Name)
 	p.Limit = size
@@ -109,6 +112,7 @@ func (a *Admin) ListMessages(ctx context.Context, c access.Caller, r ListRequest
 	if err != nil {
 		return nil, "", err
 	}
+
 	for i := range res.Messages {
 		a.access.Redact(c, q.Name, &res.Messages[i])
 	}

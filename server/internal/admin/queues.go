@@ -98,6 +98,7 @@ func (a *Admin) DeleteQueue(ctx context.Context, c access.Caller, name, etag str
 		return q, err
 	}
 	defer func() { a.access.Audit(ctx, c, name, err, "force", force) }()
+
 	q, err = a.catalog.For(c).Direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
 		if etag != "" {
 			current, err := store.GetQueue(ctx, name)
@@ -110,6 +111,7 @@ func (a *Admin) DeleteQueue(ctx context.Context, c access.Caller, name, etag str
 		}
 		return store.DeleteQueue(ctx, name, force)
 	})
+
 	if a.access.Permits(&c, name) {
 		a.catalog.Forget(name)
 	}
@@ -133,6 +135,7 @@ func (a *Admin) UpdateQueue(ctx context.Context, c access.Caller, spec api.Queue
 	defer func() {
 		a.access.Audit(ctx, c, spec.Name, err, "settings", access.AuditText(spec.Settings.String()), "reset_settings", access.AuditText(reset))
 	}()
+
 	var v api.Validator
 	v.Queue("queue.queue", spec.Name)
 	if spec.ETag != "" {
@@ -147,6 +150,7 @@ func (a *Admin) UpdateQueue(ctx context.Context, c access.Caller, spec api.Queue
 	if spec.Settings == (api.Settings{}) && len(reset) == 0 {
 		return q, api.InvalidField(api.ReasonInvalidArgument, "queue", "has no setting; set or reset at least one")
 	}
+
 	return a.change(ctx, c, spec.Name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
 		old, err := store.GetQueue(ctx, spec.Name)
 		if err != nil {
@@ -155,6 +159,7 @@ func (a *Admin) UpdateQueue(ctx context.Context, c access.Caller, spec api.Queue
 		if spec.ETag != "" && spec.ETag != ETag(old) {
 			return old, storage.ErrVersionMismatch
 		}
+
 		s, err := spec.Update(old.QueueSettings, a.catalog.Defaults(spec.Name), reset)
 		if err != nil {
 			return old, err

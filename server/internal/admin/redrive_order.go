@@ -52,17 +52,20 @@ func (r *run) awaitsRedrive(ctx context.Context, m *storage.Message) bool {
 	if b := r.filter.Batch; b.Key != "" && (b.Queue != "" || b.Key != m.Flow.AfterBatch) {
 		return false // the run selects the members of one batch, of which m is one
 	}
+
 	p := r.filter
 	p.Batch = storage.BatchRef{QueueID: r.queue.ID, Queue: r.queue.Name, Key: m.Flow.AfterBatch}
 	b, err := r.broker.ReadBatch(ctx, p.Batch)
 	if err != nil || b.Outcome.Dead == 0 {
 		return err != nil
 	}
+
 	p.After = b.Queues[r.queue.ID] - 1
 	p.Before = r.state.End
 	p.OldestFirst = true
 	p.Bounded = true
 	p.Limit = int(min(b.Outcome.Dead, storage.MaxChange))
+
 	for unseen := b.Outcome.Dead; ; {
 		page, err := r.list(ctx, p)
 		awaited := func(member storage.Message) bool {
@@ -72,6 +75,7 @@ func (r *run) awaitsRedrive(ctx context.Context, m *storage.Message) bool {
 		if err != nil || slices.ContainsFunc(page.Messages, awaited) {
 			return true
 		}
+
 		unseen -= int64(len(page.Messages))
 		if page.Next == 0 || unseen <= 0 {
 			return false

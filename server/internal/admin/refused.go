@@ -53,6 +53,7 @@ func (a *Admin) ListRefused(ctx context.Context, c access.Caller, queue string, 
 	if ctx, err = begin(ctx, &c, access.ActListRefused); err != nil {
 		return list, err
 	}
+
 	var v api.Validator
 	v.Name("queue", queue)
 	size := v.PageSize(page.Size)
@@ -60,17 +61,20 @@ func (a *Admin) ListRefused(ctx context.Context, c access.Caller, queue string, 
 	if err := v.Err(); err != nil {
 		return list, err
 	}
+
 	if queue != "" {
 		if err := a.access.Authorize(ctx, &c, queue); err != nil {
 			return list, err
 		}
 	}
+
 	if queue != "" && page.Token == "" {
 		// Look before counting, so that a row that is refused in between is not missed by both.
 		if list.AwaitingIngestion, err = a.awaitsIngestion(ctx, queue); err != nil {
 			return list, err
 		}
 	}
+
 	counts := a.catalog.Refused.Peek(struct{}{}).Value
 	if page.Token == "" || counts == nil {
 		if counts, err = a.catalog.Refused.Reload(ctx, struct{}{}); err != nil {
@@ -82,12 +86,14 @@ func (a *Admin) ListRefused(ctx context.Context, c access.Caller, queue string, 
 	} else {
 		counts = map[string]int64{queue: counts[queue]}
 	}
+
 	call, cancel := a.db.Statement(ctx)
 	defer cancel()
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		if name < from.Queue {
 			continue
 		}
+
 		f := storage.IncomingFilter{Queue: name, Refused: true, Limit: size - len(list.Messages)}
 		if name == from.Queue {
 			f.After = from.After
@@ -96,6 +102,7 @@ func (a *Admin) ListRefused(ctx context.Context, c access.Caller, queue string, 
 		if err != nil {
 			return RefusedList{}, err
 		}
+
 		counts[name] = max(counts[name], int64(len(rows))) // the counts cover a limited number of queues
 		list.Messages = append(list.Messages, rows...)
 		if len(rows) == f.Limit {
@@ -103,6 +110,7 @@ func (a *Admin) ListRefused(ctx context.Context, c access.Caller, queue string, 
 			break
 		}
 	}
+
 	if page.Token == "" {
 		list.Counts = counts
 	}
@@ -141,6 +149,7 @@ func (a *Admin) ResolveRefused(ctx context.Context, c access.Caller, r ResolveRe
 		return 0, "", err
 	}
 	defer func() { a.access.Audit(ctx, c, r.Queue, err, "all", r.All, "count", count) }()
+
 	var v api.Validator
 	if r.Queue == "" {
 		v.Invalid("queue", "is required")
@@ -154,9 +163,11 @@ func (a *Admin) ResolveRefused(ctx context.Context, c access.Caller, r ResolveRe
 	if err := v.Err(); err != nil {
 		return 0, "", err
 	}
+
 	if err := a.access.Authorize(ctx, &c, r.Queue); err != nil {
 		return 0, "", err
 	}
+
 	call, cancel := a.db.Statement(ctx)
 	defer cancel()
 	res, err := a.db.ResolveRefused(call, storage.RefusedParams{Discard: r.Discard, Rows: storage.IncomingFilter{
@@ -165,6 +176,7 @@ func (a *Admin) ResolveRefused(ctx context.Context, c access.Caller, r ResolveRe
 	if err != nil {
 		return 0, "", err
 	}
+
 	if res.Count > 0 && !r.Discard {
 		a.wakeIngest()
 	}

@@ -108,6 +108,7 @@ type run struct {
 // invalid request includes the violations that v already holds. r.caller's operation has begun.
 func (r *run) open(ctx context.Context, v *api.Validator) (err error) {
 	r.deadline = BulkDeadline(ctx, r.now())
+
 	v.Queue("queue", r.req.Queue)
 	var refs []storage.Ref
 	r.filter, refs = v.Filter(r.req.Filter, r.op.eligible...)
@@ -119,6 +120,7 @@ func (r *run) open(ctx context.Context, v *api.Validator) (err error) {
 	if err := v.Err(); err != nil {
 		return err
 	}
+
 	if r.queue, err = r.catalog.For(r.caller).Queue(ctx, r.req.Queue); err != nil {
 		return err
 	}
@@ -127,6 +129,7 @@ func (r *run) open(ctx context.Context, v *api.Validator) (err error) {
 			return err
 		}
 	}
+
 	mayMatch := api.Restrict(&r.filter, r.queue, refs)
 	if !mayMatch {
 		r.filter.Refs = refs // without them, a token could continue the run over the whole queue
@@ -140,6 +143,7 @@ func (r *run) open(ctx context.Context, v *api.Validator) (err error) {
 	case r.readOnly() && !token.State.DryRun:
 		return api.InvalidField(api.ReasonInvalidArgument, "dry_run", "cannot continue a run that changes messages; omit it or resume_token")
 	}
+
 	r.state = token.State
 	r.reported = token.Reported
 	if r.readOnly() {
@@ -283,6 +287,7 @@ func (r *run) nextPage(ctx context.Context) error {
 		r.state.Done = true
 		return nil
 	}
+
 	p := r.filter
 	p.After = r.state.After
 	p.Before = r.state.Before
@@ -297,22 +302,26 @@ func (r *run) nextPage(ctx context.Context) error {
 		p.States = []storage.State{storage.StatePending}
 		p.Statuses = []storage.Status{storage.StatusBlocked} // as every waiting callback is
 	}
+
 	page, err := r.list(ctx, p)
 	if err != nil {
 		return err
 	}
+
 	clear(r.batches)
 	batch := r.advance(&page)
 	if r.batchErr != nil {
 		r.state = r.settled
 		return r.batchErr
 	}
+
 	if len(batch) == 0 && !r.state.DryRun {
 		_, err = r.checkOwner(ctx) // another call may have emptied the page
 	}
 	if len(batch) == 0 {
 		return err
 	}
+
 	if r.newestFirst() {
 		slices.Reverse(batch)
 	}
@@ -359,6 +368,7 @@ func (r *run) advance(page *storage.ListMessagesResult) (batch []storage.Message
 		if len(r.batches) > 2 && !r.now().Before(r.deadline) {
 			return batch // each further message may need to read two more records
 		}
+
 		m := &page.Messages[i]
 		pass := r.passOf(m)
 		switch reason := r.skipReason(m, page.Now); {
@@ -389,6 +399,7 @@ func (r *run) advance(page *storage.ListMessagesResult) (batch []storage.Message
 		}
 		r.state.moveTo(m.Ref.Position, r.newestFirst())
 	}
+
 	switch {
 	case page.Next != 0:
 		r.state.moveTo(page.Next, r.newestFirst())

@@ -89,10 +89,12 @@ func (r *run) listAgain(ctx context.Context, refs []storage.Ref, recovered bool)
 	if len(refs) == 0 {
 		return nil, nil
 	}
+
 	matching, now, err := r.lookUp(ctx, r.filter, refs)
 	if err != nil {
 		return nil, err
 	}
+
 	// The second read comes later, so it sees every change that the first one did.
 	recovered = recovered && r.op.changed != nil
 	var current map[storage.Ref]*storage.Message
@@ -101,6 +103,7 @@ func (r *run) listAgain(ctx context.Context, refs []storage.Ref, recovered bool)
 			return nil, err
 		}
 	}
+
 	for _, ref := range refs {
 		switch m := matching[ref]; {
 		case recovered && r.op.changed(current[ref], now):

@@ -217,6 +217,7 @@ func AsError(err error) *Error {
 	default:
 		e = Errorf(ReasonInternal, "internal error")
 	}
+
 	e.cause = err
 	return e
 }

@@ -65,6 +65,7 @@ func (f *Filter) ReadsPayloads() bool { return f.PayloadContains != "" || f.Sear
 func (v *Validator) Filter(f Filter, eligible ...storage.State) (storage.ListMessagesParams, []storage.Ref) {
 	start := len(v.Violations)
 	defer v.Qualify(start, "filter.")
+
 	v.filterLists(&f)
 	v.keys(f.OrderingKey, f.GroupKey)
 	v.batch(f.BatchKey, f.BatchQueue)
@@ -75,6 +76,7 @@ func (v *Validator) Filter(f Filter, eligible ...storage.State) (storage.ListMes
 	}
 	v.Name("worker_id", f.WorkerID)
 	v.Text("payload_contains", f.PayloadContains, maxSearchBytes)
+
 	p := storage.ListMessagesParams{
 		Statuses:        f.Statuses,
 		OrderingKey:     f.OrderingKey,
@@ -92,10 +94,12 @@ func (v *Validator) Filter(f Filter, eligible ...storage.State) (storage.ListMes
 	}
 	p.MinCreateTime, p.MaxCreateTime = v.timeRange("create_time", f.MinCreateTime, f.MaxCreateTime)
 	p.MinFinishTime, p.MaxFinishTime = v.timeRange("finish_time", f.MinFinishTime, f.MaxFinishTime)
+
 	refs := make([]storage.Ref, len(f.MessageIDs))
 	for i, id := range f.MessageIDs {
 		refs[i] = v.MessageID(fmt.Sprintf("message_ids[%d]", i), id)
 	}
+
 	if len(v.Violations) == start {
 		p.States = v.possibleStates(&f, eligible)
 	}
@@ -172,6 +176,7 @@ func (v *Validator) possibleStates(f *Filter, eligible []storage.State) []storag
 	if len(eligible) == 0 {
 		eligible = append([]storage.State{storage.StatePending, storage.StateProcessing}, finished...)
 	}
+
 	start := len(v.Violations)
 	possible := slices.Clone(eligible)
 	restrict := func(field string, set bool, to []storage.State) {
@@ -184,12 +189,14 @@ func (v *Validator) possibleStates(f *Filter, eligible []storage.State) []storag
 			v.Invalid(field, "matches only %s messages, but the request is limited to %s ones", stateNames(to), before)
 		}
 	}
+
 	for i, s := range f.States {
 		if !slices.Contains(eligible, s) {
 			v.Invalid(fmt.Sprintf("states[%d]", i), "is %s, but the operation applies only to %s messages", StateName(s), stateNames(eligible))
 		}
 	}
 	restrict("states", len(f.States) > 0, f.States)
+
 	ofStatuses := make([]storage.State, len(f.Statuses))
 	for i, s := range f.Statuses {
 		if !slices.Contains(possible, s.State()) && len(v.Violations) == start {
@@ -198,6 +205,7 @@ func (v *Validator) possibleStates(f *Filter, eligible []storage.State) []storag
 		ofStatuses[i] = s.State()
 	}
 	restrict("statuses", len(f.Statuses) > 0, ofStatuses)
+
 	restrict("dead_reasons", len(f.DeadReasons) > 0, dead)
 	restrict("error_group", f.ErrorGroup != "", dead)
 	restrict("min_finish_time", !f.MinFinishTime.IsZero(), finished)

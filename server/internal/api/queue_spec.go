@@ -357,6 +357,7 @@ func (spec QueueSpec) apply(v *Validator, c choices, old, defaults storage.Queue
 	for _, name := range reset {
 		delete(owned, name)
 	}
+
 	// The operator also takes each setting that would otherwise not have the requested value. That
 	// can move another setting, so repeat until nothing more is taken.
 	var s storage.QueueSettings
@@ -372,12 +373,14 @@ func (spec QueueSpec) apply(v *Validator, c choices, old, defaults storage.Queue
 			break
 		}
 	}
+
 	start := len(v.Violations)
 	v.Settings(s)
 	v.Qualify(start, "queue.")
 	if err := v.Err(); err != nil {
 		return old, err
 	}
+
 	s.Owners = c.encode()
 	return s, nil
 }

@@ -39,6 +39,7 @@ func (v *Validator) Settings(s storage.QueueSettings) {
 		// could cause a false error for another field.
 		return
 	}
+
 	if s.MinLease < LeaseFloor || s.MinLease > s.MaxLease {
 		v.Invalid("min_lease_ms", "is %d; it must be between 1 and max_lease_ms (%d)", s.MinLease.Milliseconds(), s.MaxLease.Milliseconds())
 	}
@@ -49,27 +50,32 @@ func (v *Validator) Settings(s storage.QueueSettings) {
 		v.Invalid("default_lease_ms", "is %d; it must be between min_lease_ms (%d) and max_lease_ms (%d)",
 			s.DefaultLease.Milliseconds(), s.MinLease.Milliseconds(), s.MaxLease.Milliseconds())
 	}
+
 	v.NonNegative("max_attempts", int64(s.MaxAttempts))
 	if s.MaxAttemptDuration != 0 && s.MaxAttemptDuration < s.MinLease {
 		v.Invalid("max_attempt_duration_ms", "is %d; it must be 0 (unlimited) or at least min_lease_ms (%d)",
 			s.MaxAttemptDuration.Milliseconds(), s.MinLease.Milliseconds())
 	}
+
 	if s.Retry.Min > s.Retry.Max {
 		v.Invalid("retry_policy.min_backoff_ms", "is %d; it must not exceed max_backoff_ms (%d)", s.Retry.Min.Milliseconds(), s.Retry.Max.Milliseconds())
 	}
 	v.between("retry_policy.multiplier", s.Retry.Multiplier, 1, maxMultiplier)
 	v.between("retry_policy.jitter", s.Retry.Jitter, 0, 1)
+
 	if s.Ordering != storage.OrderingSkipDead && s.Ordering != storage.OrderingBlockOnDead {
 		v.Invalid("ordering_mode", "must be ORDERING_MODE_SKIP_DEAD or ORDERING_MODE_BLOCK_ON_DEAD")
 	}
 	if s.CompletedRetention < retentionFloor {
 		v.Invalid("completed_retention_ms", "is %d; it must be at least 10 minutes", s.CompletedRetention.Milliseconds())
 	}
+
 	v.NonNegative("max_in_flight", int64(s.MaxInFlight))
 	if s.MaxClaimsPerSecond != 0 {
 		v.between("max_claims_per_second", s.MaxClaimsPerSecond, minClaimRate, maxClaimRate)
 	}
 	v.NonNegative("max_messages", s.MaxMessages)
+
 	v.groupLimit("", "_per_group", s.PerGroup)
 	overrides := s.GroupOverrides.Map()
 	if len(overrides) > MaxGroupOverrides {

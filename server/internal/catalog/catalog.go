@@ -353,11 +353,13 @@ func (r Resolver) CreateTargets(ctx context.Context, ms []storage.NewMessage, mi
 	if !cfg.CreateQueues {
 		return first, api.QueueNotFound(first.Name)
 	}
+
 	for _, t := range missing {
 		if limit := cfg.QueueDefaults.MaxMessages; limit > 0 && countFor(ms, t.Name) > limit {
 			return t, queueFull(t.Name, 0, limit)
 		}
 	}
+
 	if len(missing) > *budget {
 		t := missing[*budget]
 		return t, api.InvalidField(api.ReasonInvalidArgument, t.Field,
@@ -373,6 +375,7 @@ func (r Resolver) CreateTargets(ctx context.Context, ms []storage.NewMessage, mi
 			return first, r.catalog.access.OverQuota(ctx, &r.caller, first.Name, err)
 		}
 	}
+
 	for _, t := range missing {
 		*budget--
 		q, err := r.Ensure(ctx, t.Name)
@@ -381,6 +384,7 @@ func (r Resolver) CreateTargets(ctx context.Context, ms []storage.NewMessage, mi
 		}
 		found[q.Name] = q
 	}
+
 	setTargets(ms, found)
 	return Target{}, nil
 }

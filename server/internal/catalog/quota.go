@@ -74,12 +74,14 @@ func (cat *Catalog) countCreated(ctx context.Context, c creator) (*queueUsage, e
 			break
 		}
 	}
+
 	created := cat.creations.created.Load()
 	records := len(unmatched)
 	ids, err := cat.IDs(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, id := range ids {
 		delete(unmatched, creatorRecord(c.name, id))
 	}
@@ -88,6 +90,7 @@ func (cat *Catalog) countCreated(ctx context.Context, c creator) (*queueUsage, e
 			return nil, err
 		}
 	}
+
 	u := &queueUsage{offset: int64(len(ids)) - created}
 	u.held.Store(int64(records - len(unmatched)))
 	return u, nil
@@ -136,6 +139,7 @@ func (cat *Catalog) CreateQueue(ctx context.Context, c *access.Caller, name stri
 			return q, fmt.Errorf("%w: %w", storage.ErrUnavailable, context.Cause(ctx))
 		}
 	}
+
 	u, err := cat.checkQueueQuota(ctx, c, name, 1)
 	if err != nil {
 		if _, lookup := cat.db.GetQueue(ctx, name); lookup == nil {
@@ -143,6 +147,7 @@ func (cat *Catalog) CreateQueue(ctx context.Context, c *access.Caller, name stri
 		}
 		return q, cat.access.OverQuota(ctx, c, name, err)
 	}
+
 	cat.RelayNeed(name).raise(&s)
 	maxQueues := cat.cfg.MaxQueues
 	if cat.keepsRejected(name) {
@@ -152,10 +157,12 @@ func (cat *Catalog) CreateQueue(ctx context.Context, c *access.Caller, name stri
 		return q, err
 	}
 	cat.creations.created.Add(1)
+
 	if u == nil {
 		return q, nil
 	}
 	u.held.Add(1)
+
 	// The queue exists, so the record gets its own time limit, and its failure is not the request's.
 	// It uses none of the principal's connections, or the principal could make it fail.
 	call, cancel := cat.db.Statement(gate.With(ctx, gate.User{}))

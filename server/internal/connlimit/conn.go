@@ -137,14 +137,17 @@ func (c *conn) frameReceived(h http2.FrameHeader) {
 	if h.Type == http2.FrameHeaders {
 		c.lastEndStream = h.Flags.Has(http2.FlagHeadersEndStream)
 	}
+
 	if h.Type == http2.FrameRSTStream || (h.Type == http2.FrameHeaders && c.backlogged) {
 		// Yield, so that existing RPC handlers can finish before gRPC reads more frames and starts
 		// new handlers.
 		runtime.Gosched()
 	}
+
 	if h.Type != http2.FrameData && h.Type != http2.FrameRSTStream {
 		return
 	}
+
 	c.limiter.mu.Lock()
 	defer c.limiter.mu.Unlock()
 	switch s := c.streams[h.StreamID]; {

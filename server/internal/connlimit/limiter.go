@@ -125,10 +125,12 @@ func (l *Limiter) WaitForReaders(ctx context.Context, owner string) {
 		l.mu.Unlock()
 		return
 	}
+
 	if l.responsesSent[owner] == nil {
 		l.responsesSent[owner] = make(chan struct{})
 	}
 	sent := l.responsesSent[owner]
+
 	// For each connection, compute the value that its sent counter must reach during the wait. A
 	// connection that falls short of this target counts as stalled.
 	targets := map[*conn]int64{}
@@ -138,12 +140,14 @@ func (l *Limiter) WaitForReaders(ctx context.Context, owner string) {
 		}
 	}
 	l.mu.Unlock()
+
 	select {
 	case <-sent:
 	case <-ctx.Done():
 	case <-time.After(stallTimeout):
 		l.mu.Lock()
 		defer l.mu.Unlock()
+
 		stalledBytes := func(c *conn) (n float64) {
 			for _, s := range c.streams {
 				if s.owner == owner && c.sent < targets[c] {

@@ -142,6 +142,7 @@ func (s *Stream) BeginUnary(ctx context.Context, check func() error) error {
 	if s == nil {
 		return nil
 	}
+
 	c := s.conn
 	c.limiter.mu.Lock()
 	for !s.complete && s.received < largeRequest {
@@ -151,15 +152,18 @@ func (s *Stream) BeginUnary(ctx context.Context, check func() error) error {
 		c.limiter.mu.Unlock()
 		return nil
 	}
+
 	owner := s.owner
 	if c.uploads[owner] == nil {
 		c.uploads[owner] = make(chan struct{}, maxUploads)
 	}
 	uploads := c.uploads[owner]
 	c.limiter.mu.Unlock()
+
 	if err := check(); err != nil {
 		return err
 	}
+
 	select {
 	case uploads <- struct{}{}:
 		release := s.reserve(ctx, owner)

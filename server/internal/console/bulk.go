@@ -213,11 +213,13 @@ func (c *console) runBulk(r *request) error {
 	if err != nil || page.Request.MaxMessages < 1 {
 		return api.InvalidField(api.ReasonInvalidArgument, "count", "is %q; use the count of a dry run", r.Param("count"))
 	}
+
 	html, err := c.execute(r, "bulk-run", "layout", page)
 	if err != nil {
 		return err
 	}
 	head, tail, _ := bytes.Cut(html, []byte(stepsMarker))
+
 	started := false
 	send := func(name string) {
 		if !started {
@@ -230,11 +232,13 @@ func (c *console) runBulk(r *request) error {
 		_, _ = r.w.Write(step)
 		_ = http.NewResponseController(r.w).Flush()
 	}
+
 	err = c.run(r, page, func() { send("step") })
 	if page.Report.Count > 0 && slices.Contains(page.Request.Filter.Statuses, storage.StatusDead) {
 		_ = c.Monitor.Regroup(r.ctx, r.caller, r.Queue) // as in refresh
 	}
 	c.refresh(r, r.Queue)
+
 	if err != nil && r.ctx.Err() == nil {
 		var status int
 		status, r.Error = c.Report(r.ctx, err)
@@ -243,6 +247,7 @@ func (c *console) runBulk(r *request) error {
 			r.w.WriteHeader(status)
 		}
 	}
+
 	send("result")
 	_, _ = r.w.Write(tail)
 	return nil

@@ -75,14 +75,17 @@ func queueCharts(h history.Series, p period, st *storage.QueueStats) charts {
 	if len(h.Points) == 0 {
 		return out
 	}
+
 	for t := h.End.Truncate(p.tick); h.End.Sub(t) < p.span; t = t.Add(-p.tick) {
 		out.Ticks = append(out.Ticks, tick{fmt.Sprintf("%.1f%%", 100-100*h.End.Sub(t).Seconds()/p.span.Seconds()), t.UTC().Format("15:04")})
 	}
+
 	h.Points = slices.Clone(h.Points)
 	last := &h.Points[len(h.Points)-1]
 	last.Peak = max(last.Peak, st.Live())
 	sum := h.Total()
 	wait := func(d time.Duration) string { return duration.Format(d.Round(time.Millisecond)) }
+
 	failures := newChart("Failures", h, p.span, []unit{{"per " + duration.Format(h.Step), 1}},
 		measure{"Expired leases", "active", number(sum.Lost), func(p point, _ float64) float64 { return float64(p.Lost) }},
 		measure{"Dead letters", "warn", number(sum.Dead), func(p point, _ float64) float64 { return float64(p.Dead) }},
@@ -95,6 +98,7 @@ func queueCharts(h history.Series, p period, st *storage.QueueStats) charts {
 			break
 		}
 	}
+
 	out.List = []chart{
 		backlogChart(h, p, st, sum.Peak),
 		newChart("Throughput", h, p.span, []unit{{"per second", 1}, {"per minute", 60}},
@@ -151,10 +155,12 @@ func newChart(title string, h history.Series, span time.Duration, units []unit, 
 			top = max(top, values[k][i])
 		}
 	}
+
 	for len(units) > 1 && top*units[0].factor < 2 {
 		units = units[1:]
 	}
 	top = axisTop(top * units[0].factor)
+
 	c := chart{Title: title, Unit: units[0].name, Top: rate(top), Middle: rate(top / 2)}
 	for k := 0; k < len(measures) && len(xs) > 0; k++ {
 		var line strings.Builder

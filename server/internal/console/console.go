@@ -117,6 +117,7 @@ func New(cfg Config) http.Handler {
 	} {
 		mux.Handle(pattern, c.signedIn(h))
 	}
+
 	mux.Handle("POST /sign-in", c.signInStep(c.signInWithToken))
 	mux.Handle("GET /sign-in/start/{provider...}", c.signInStep(c.goToProvider))
 	mux.Handle("GET "+authn.CallbackPath+"{provider...}", c.signInStep(c.returnFromProvider))
@@ -125,6 +126,7 @@ func New(cfg Config) http.Handler {
 		w.Header().Set("Cache-Control", "max-age=60")
 		http.ServeFileFS(w, r, files, "static/"+path.Base(r.PathValue("file")))
 	})
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := w.Header()
 		h.Set("Content-Security-Policy", contentSecurityPolicy)

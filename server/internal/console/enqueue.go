@@ -41,16 +41,19 @@ func (c *console) newEnqueuePage(r *request) (*enqueuePage, error) {
 		values["idempotency_key"] = "copy-of-" + id
 		values["priority"] = strconv.Itoa(int(m.Priority))
 	}
+
 	values["task"] = m.Task()
 	values["content_type"] = m.ContentType
 	values["ordering_key"] = m.OrderingKey
 	values["group_key"] = m.GroupKey
+
 	attributes := maps.Clone(m.Attributes)
 	delete(attributes, storage.TaskAttribute)
 	if len(attributes) > 0 {
 		text, _ := json.Marshal(attributes) // cannot fail for strings
 		values["attributes"] = string(text)
 	}
+
 	page := &enqueuePage{Values: values, Original: &m, TooLarge: len(m.Payload) > maxTextBytes}
 	switch {
 	case page.TooLarge:

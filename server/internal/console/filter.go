@@ -37,6 +37,7 @@ func filterFields() []filterField {
 			return ""
 		}
 	}
+
 	const clock = "YYYY-MM-DD hh:mm"
 	return []filterField{
 		{"search", "", "", "mentions", text(func(f *api.Filter) *string { return &f.Search })},
@@ -107,6 +108,7 @@ func parseFilter(v url.Values) (f api.Filter, conditions []string, _ error) {
 			return f, nil, api.InvalidField(api.ReasonInvalidArgument, name, "is empty; give it a value or omit it")
 		}
 	}
+
 	if v.Has("status") {
 		status := parseStatus(v.Get("status"))
 		if status == 0 {
@@ -114,10 +116,12 @@ func parseFilter(v url.Values) (f api.Filter, conditions []string, _ error) {
 		}
 		f.Statuses = []storage.Status{status}
 	}
+
 	f.MessageIDs = v["id"]
 	if len(f.MessageIDs) > 0 {
 		conditions = append(conditions, plural(len(f.MessageIDs), "selected message"))
 	}
+
 	for _, field := range filterFields() {
 		value := v.Get(field.Name)
 		if value == "" {

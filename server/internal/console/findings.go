@@ -71,6 +71,7 @@ func describe(queue string, f *diagnosis.QueueFinding) (string, []action) {
 	setting := func(label, name string) action {
 		return action{label, link("/settings", "queue", queue) + "#" + name, false, auth.Admin}
 	}
+
 	message := action{Label: "View message", URL: link("/message", "queue", queue, "id", f.MessageID)}
 	callback := action{Label: "View callback", URL: message.URL}
 	// Revoke the claim only if the worker named in the finding still holds it. Another worker may
@@ -79,6 +80,7 @@ func describe(queue string, f *diagnosis.QueueFinding) (string, []action) {
 	relay := []action{{Label: "View relay", URL: "/relay"}}
 	dead := action{Label: "View dead letters", URL: link("/dead-letters", "queue", queue)}
 	workers := action{Label: "View workers", URL: link("/workers", "queue", queue)}
+
 	switch f.Cause {
 	case api.CauseHighFailureRate:
 		return "Failing", []action{{Label: "View retrying messages", URL: link("/messages", "queue", queue, "status", "retrying")}, dead}

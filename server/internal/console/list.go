@@ -41,12 +41,14 @@ func (c *console) messages(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	filter, conditions, err := r.filter()
 	status := parseStatus(r.Param("status"))
 	page := &messageList{Stats: s.Stats, Conditions: conditions, Actions: r.opsFor(status), Next: r.Param("after")}
 	if err != nil {
 		return c.reject(r, err, "messages", page)
 	}
+
 	budget, cancel := context.WithTimeout(r.ctx, searchTime)
 	defer cancel()
 	caller := r.caller
@@ -61,6 +63,7 @@ func (c *console) messages(r *request) error {
 	if err != nil {
 		return c.reject(r, err, "messages", page)
 	}
+
 	page.Live = !filter.Narrow() && !page.Unfinished && cheapToList(&s.Stats, status)
 	if page.Live && !caller.Rereads && access.HasContent(page.Messages...) {
 		c.lists.add(view)

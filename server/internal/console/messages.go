@@ -34,6 +34,7 @@ func (c *console) message(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	page := struct {
 		Message     *storage.Message
 		Explanation *diagnosis.Explanation // nil for a finished message
@@ -47,6 +48,7 @@ func (c *console) message(r *request) error {
 		Payload, Result *content
 		Checkpoint      *content
 	}{Message: &m, Timeline: timeline(&m, r.Now)}
+
 	if m.FinishTime.IsZero() {
 		x := diagnosis.Explanation{Claimable: true}
 		ready := m.State == storage.StatePending && !m.Blocked && !m.ReadyTime.After(r.Now) && m.ExpireTime.IsZero()
@@ -56,6 +58,7 @@ func (c *console) message(r *request) error {
 			return err
 		}
 		page.Explanation = &x
+
 		for i := range x.Blockers {
 			x.Blockers[i] = abbreviate(x.Blockers[i], x.BlockingMessageID)
 		}
@@ -64,13 +67,16 @@ func (c *console) message(r *request) error {
 		// same remedy. Show only one.
 		page.Causes = slices.CompactFunc(page.Causes, func(a, b finding) bool { return a.MessageID != "" && a.MessageID == b.MessageID })
 	}
+
 	if page.Batches, err = c.batchCards(r, &m); err != nil {
 		return err
 	}
+
 	page.Actions = r.opsFor(m.Status)
 	if m.Blocked && m.Delayed(r.Now) {
 		page.Actions = r.opsFor(storage.StatusScheduled) // it also waits for its ready time
 	}
+
 	if withPayload {
 		page.Payload = formatContent(m.Payload)
 		if data, err := compression.Decode(m.Attributes[compression.Attribute], m.Payload, maxDecodedBytes); err == nil && !bytes.Equal(data, m.Payload) {
@@ -84,6 +90,7 @@ func (c *console) message(r *request) error {
 			page.Checkpoint = formatContent(m.Checkpoint)
 		}
 	}
+
 	return c.show(r, "message", page)
 }
 

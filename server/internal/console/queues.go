@@ -168,6 +168,7 @@ func (c *console) workers(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	type worker struct {
 		diagnosis.WorkerInfo
 
@@ -179,6 +180,7 @@ func (c *console) workers(r *request) error {
 		Warnings []string
 		Loading  bool
 	}{List: list}
+
 	for i := range list.Queues {
 		q := &list.Queues[i]
 		shown := q.Workers
@@ -186,12 +188,14 @@ func (c *console) workers(r *request) error {
 			shown = shown[:workersPerQueue]
 			page.Warnings = append(page.Warnings, fmt.Sprintf("queue %q has %d workers; open the queue to see more than %d", q.Name, len(q.Workers), len(shown)))
 		}
+
 		for _, w := range shown {
 			page.Workers = append(page.Workers, worker{w, q.ID != 0})
 		}
 		page.Warnings = append(page.Warnings, q.Warnings...)
 		page.Loading = page.Loading || (q.ID != 0 && len(q.Findings) == 0)
 	}
+
 	slices.Sort(page.Warnings)
 	page.Warnings = slices.Compact(page.Warnings)
 	return c.show(r, "workers", page)

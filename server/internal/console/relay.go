@@ -69,11 +69,13 @@ func (c *console) relay(r *request) error {
 		return err
 	}
 	stages := c.Relay.StatusOf(observable)
+
 	info, err := c.Admin.Info(r.ctx, r.caller)
 	if err != nil {
 		return err
 	}
 	r.Now = info.Now
+
 	faults, err := c.Diagnoser.ListFaults(r.ctx, r.caller)
 	if err != nil {
 		return err
@@ -82,6 +84,7 @@ func (c *console) relay(r *request) error {
 	for i := range faults {
 		page.Faults = append(page.Faults, newFaultRow(&faults[i], r.Now))
 	}
+
 	used := map[string]bool{}
 	for i := range stages {
 		used[stages[i].Queue] = true
@@ -90,6 +93,7 @@ func (c *console) relay(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	for _, g := range []struct {
 		kind  relay.Kind
 		title string
@@ -104,6 +108,7 @@ func (c *console) relay(r *request) error {
 			page.Groups = append(page.Groups, group)
 		}
 	}
+
 	page.Faults = page.Faults[:min(len(page.Faults), maxListedFaults)]
 	return c.show(r, "relay", page)
 }

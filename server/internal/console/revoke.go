@@ -36,11 +36,13 @@ func revokeClaims(ctx context.Context, c *console, caller access.Caller, r admin
 			return res, api.InvalidField(api.ReasonInvalidArgument, "resume", "is missing or malformed; use the token of a dry run")
 		}
 	}
+
 	list := admin.ListRequest{Queue: r.Queue, Filter: r.Filter, Page: api.Page{Size: revokePage, Token: t.page}, IncludePreview: r.DryRun}
 	ms, next, err := c.Admin.ListMessages(ctx, caller, list)
 	if err != nil {
 		return res, err
 	}
+
 	for i := range ms {
 		m := &ms[i]
 		switch {
@@ -58,6 +60,7 @@ func revokeClaims(ctx context.Context, c *console, caller access.Caller, r admin
 			}
 		}
 	}
+
 	t.page = next
 	res = t.result()
 	res.More = next != ""

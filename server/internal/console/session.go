@@ -55,6 +55,7 @@ func (c *console) authenticate(r *request) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if r.caller.Principal == nil {
 		r.caller.Principal = auth.Unrestricted(anonymousUser)
 	} else {

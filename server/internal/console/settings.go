@@ -82,6 +82,7 @@ func (s *setting) parse(text string) (err error) {
 	if s.Unlimited != "" {
 		text = cmp.Or(text, "0")
 	}
+
 	switch v := s.field.(type) {
 	case *time.Duration:
 		*v, err = duration.Parse(text)
@@ -103,6 +104,7 @@ func (s *setting) parse(text string) (err error) {
 			err = errors.New("expected continue or block")
 		}
 	}
+
 	if _, ok := errors.AsType[*strconv.NumError](err); ok {
 		return api.InvalidField(api.ReasonInvalidArgument, s.Name, "is %q, which is not a valid number for this setting", text)
 	} else if err != nil {
@@ -160,6 +162,7 @@ func (c *console) saveSettings(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	form := newSettingsForm(&q, r.Param("etag"))
 	var changed []string
 	for i := range form.Fields {
@@ -170,12 +173,14 @@ func (c *console) saveSettings(r *request) error {
 			err = cmp.Or(err, f.parse(text))
 		}
 	}
+
 	var reset []string
 	for _, name := range r.http.Form["reset"] {
 		if !slices.Contains(changed, name) { // a new value wins over the box
 			reset = append(reset, name)
 		}
 	}
+
 	if err == nil && len(changed)+len(reset) > 0 {
 		spec := api.QueueSpec{Name: r.Queue, Settings: api.Pick(&q.QueueSettings, changed...), ETag: form.ETag}
 		_, err = c.Admin.UpdateQueue(r.ctx, r.caller, spec, reset...)

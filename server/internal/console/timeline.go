@@ -31,6 +31,7 @@ func timeline(m *storage.Message, now time.Time) []event {
 		events = append(events, event{fmt.Sprintf("Attempt %d %s", a.Attempt, outcome), "bad", a.ClaimTime, a.WorkerID, elapsed(a.ClaimTime, a.EndTime), a.Error})
 		lastFailure = a.ClaimTime
 	}
+
 	attempt := func(outcome, tone string, end time.Time) event {
 		return event{Title: fmt.Sprintf("Attempt %d %s", m.Attempt, outcome), Tone: tone, Time: m.ClaimTime, Worker: m.WorkerID, Took: elapsed(m.ClaimTime, end)}
 	}

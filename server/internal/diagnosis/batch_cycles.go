@@ -48,6 +48,7 @@ func (dg *Diagnoser) outerBatches(ctx context.Context, ref storage.BatchRef, kno
 	if outer, ok := known[ref]; ok || len(known) >= checkedOuterBatches {
 		return outer, nil
 	}
+
 	known[ref] = nil
 	b, err := dg.broker.ReadBatch(ctx, ref)
 	if errors.Is(err, storage.ErrBatchNotFound) {
@@ -56,6 +57,7 @@ func (dg *Diagnoser) outerBatches(ctx context.Context, ref storage.BatchRef, kno
 	if err != nil || b.Callbacks == 0 {
 		return nil, err
 	}
+
 	call, cancel := dg.db.Statement(ctx)
 	defer cancel()
 	page, err := dg.db.ListMessages(call, storage.ListMessagesParams{
@@ -67,6 +69,7 @@ func (dg *Diagnoser) outerBatches(ctx context.Context, ref storage.BatchRef, kno
 		Limit:       int(min(b.Callbacks, checkedCallbacks)),
 		Bounded:     true,
 	})
+
 	for i := range page.Messages {
 		if flow := page.Messages[i].Flow; flow.Waits() && flow.Batch.Key != "" {
 			known[ref] = append(known[ref], flow.Batch)

@@ -73,12 +73,14 @@ func (dg *Diagnoser) findBatches(ctx context.Context, d *diagnosis) error {
 	if len(d.Callbacks) == 0 {
 		return nil
 	}
+
 	refs := d.chooseCallbacks()
 	callbacks, err := dg.readCallbacks(ctx, d, refs[:min(len(refs), checkedCallbacks)])
 	if err != nil {
 		return err
 	}
 	d.moreBatches = len(d.Callbacks) == sampleKeys || len(refs) > checkedCallbacks || len(callbacks) > checkedBatches
+
 	known := nesting{}
 	for i := range min(len(callbacks), checkedBatches) {
 		b, err := dg.readBatch(ctx, d.queue.Name, &callbacks[i], known)
@@ -89,6 +91,7 @@ func (dg *Diagnoser) findBatches(ctx context.Context, d *diagnosis) error {
 			d.batches = append(d.batches, b)
 		}
 	}
+
 	if i := slices.IndexFunc(d.batches, (*awaited).held); i >= 0 {
 		if err := dg.findDeadMember(ctx, d.batches[i]); err != nil {
 			return err
@@ -232,6 +235,7 @@ func (dg *Diagnoser) findIncomingMembers(ctx context.Context, batches ...*awaite
 	if !slices.ContainsFunc(batches, func(b *awaited) bool { return b.Unfinished > 0 }) {
 		return nil
 	}
+
 	refused, err := dg.catalog.Refused.Get(ctx, struct{}{}, false)
 	if err != nil {
 		return err
@@ -240,6 +244,7 @@ func (dg *Diagnoser) findIncomingMembers(ctx context.Context, batches ...*awaite
 	for _, queue := range firstQueues(refused) {
 		filters = append(filters, storage.IncomingFilter{Queue: queue, Refused: true, Limit: checkedRows})
 	}
+
 	call, cancel := dg.db.Statement(ctx)
 	defer cancel()
 	for _, filter := range filters {
@@ -247,6 +252,7 @@ func (dg *Diagnoser) findIncomingMembers(ctx context.Context, batches ...*awaite
 		if err != nil {
 			return err
 		}
+
 		for _, b := range batches {
 			found := slices.ContainsFunc(rows, func(row storage.Incoming) bool {
 				return row.Batch.Queue == b.ref.Queue && row.Batch.Key == b.ref.Key

@@ -34,6 +34,7 @@ func (dg *Diagnoser) findDead(ctx context.Context, d *diagnosis) error {
 	if d.keepsRejected {
 		return nil
 	}
+
 	recent, err := dg.sampleDead(ctx, d)
 	if err != nil {
 		return err
@@ -43,6 +44,7 @@ func (dg *Diagnoser) findDead(ctx context.Context, d *diagnosis) error {
 	if len(crowd) < manyDead {
 		return nil
 	}
+
 	group := mainGroup(crowd)
 	members := 0
 	for i := range recent {
@@ -50,6 +52,7 @@ func (dg *Diagnoser) findDead(ctx context.Context, d *diagnosis) error {
 			members++
 		}
 	}
+
 	total := "at least " + humanize.Comma(int64(len(recent)))
 	if st, err := dg.catalog.Counts.Recount(ctx, d.queue); err == nil && st.Dead >= int64(len(recent)) {
 		total = humanize.Comma(st.Dead)
@@ -57,6 +60,7 @@ func (dg *Diagnoser) findDead(ctx context.Context, d *diagnosis) error {
 			total = "about " + total
 		}
 	}
+
 	d.dead = QueueFinding{
 		Cause:   api.CauseDeadLettersGrowing,
 		Problem: true,

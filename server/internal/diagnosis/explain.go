@@ -100,6 +100,7 @@ func blockers(x *messageFacts) []string {
 	m := &x.Message
 	var why []string
 	add := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
+
 	switch {
 	case x.Settling:
 		add("settled by a client transaction: %s", outcomeText(m))
@@ -108,9 +109,11 @@ func blockers(x *messageFacts) []string {
 		add("finished: %s at %s", outcomeText(m), api.FormatTime(m.FinishTime))
 		return why
 	}
+
 	if x.Paused {
 		add("paused")
 	}
+
 	live := m.State == storage.StateProcessing && m.LeaseEnd.After(x.Now)
 	cause, since, unhandled := api.Unhandled(m)
 	switch {
@@ -125,6 +128,7 @@ func blockers(x *messageFacts) []string {
 	case m.State == storage.StatePending && m.ReadyTime.After(x.Now):
 		add("delayed until %s", api.FormatTime(m.ReadyTime))
 	}
+
 	switch {
 	case x.Head != (storage.Ref{}) && x.HeadState == storage.StateDead:
 		add("key blocked by dead message %s", wireid.Message(x.Head))
@@ -142,6 +146,7 @@ func blockers(x *messageFacts) []string {
 	if x.groupPaused && !live {
 		add("%s is paused", groupText(m.GroupKey))
 	}
+
 	if replaced(x) {
 		add("replaced by message %s", wireid.Message(m.Flow.ReplacedBy))
 	} else if x.CancelRequested {

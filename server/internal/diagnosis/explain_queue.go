@@ -88,6 +88,7 @@ func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, details bool
 	if err != nil {
 		return nil, err
 	}
+
 	faults := dg.currentFaults(&s)
 	d := &diagnosis{
 		queue:      q,
@@ -98,6 +99,7 @@ func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, details bool
 		recent:     s.recent(q.ID),
 		incomplete: !s.complete,
 	}
+
 	err = dg.findIncoming(ctx, d)
 	if err == nil {
 		d.QueueSample, err = dg.sample(ctx, q.ID, sampleKeys)
@@ -138,6 +140,7 @@ func (dg *Diagnoser) diagnose(ctx context.Context, q storage.Queue, details bool
 	if err != nil {
 		return nil, err
 	}
+
 	d.explain()
 	dg.remember(d)
 	return d, nil
@@ -173,6 +176,7 @@ func (dg *Diagnoser) findHealth(ctx context.Context, d *diagnosis) error {
 			d.blocked = false // the counts of the groups may be older
 		}
 	}
+
 	call, cancel := dg.db.Statement(ctx)
 	defer cancel()
 	if lost := d.recent.Last(maxGap).Total().LastLost; lost != 0 && d.Ready > 0 {
@@ -181,9 +185,11 @@ func (dg *Diagnoser) findHealth(ctx context.Context, d *diagnosis) error {
 			d.lostBy = ms[0].WorkerID
 		}
 	}
+
 	if d.history == nil || !d.delayed || d.Ready > 0 || len(d.Leased) > 0 {
 		return ctx.Err()
 	}
+
 	m, err := dg.db.GetMessage(call, d.NextDelayed.Ref, false)
 	if err == nil && m.StatusAt(d.Now) == storage.StatusScheduled { // it must not hide the retrying ones
 		var page storage.ListMessagesResult
@@ -194,6 +200,7 @@ func (dg *Diagnoser) findHealth(ctx context.Context, d *diagnosis) error {
 			m, err = dg.db.GetMessage(call, page.Messages[0].Ref, false)
 		}
 	}
+
 	if n := len(m.FailedAttempts) - 1; n >= 0 && !m.FailedAttempts[n].EndTime.Before(m.ClaimTime) { // not released since
 		d.retrying = d.since(m.FailedAttempts[0].EndTime) >= sustained
 		d.retryError = m.FailedAttempts[n].Error
@@ -202,6 +209,7 @@ func (dg *Diagnoser) findHealth(ctx context.Context, d *diagnosis) error {
 			d.retrying = countErr != nil || st.Retrying > 1
 		}
 	}
+
 	if errors.Is(err, storage.ErrMessageNotFound) {
 		return nil
 	}
@@ -264,6 +272,7 @@ func (d *diagnosis) explain() {
 	case d.rejected.Problem:
 		d.problems = append(d.problems, d.rejected)
 	}
+
 	slices.SortStableFunc(d.Leased, func(a, b storage.SampledMessage) int { return a.ClaimTime.Compare(b.ClaimTime) })
 	d.explainPause()
 	d.explainFaults(d.queue.Name)
@@ -276,6 +285,7 @@ func (d *diagnosis) explain() {
 	} else {
 		d.explainReleases()
 	}
+
 	d.explainKeys()
 	d.explainAttempts()
 	// While the database or a destination is failing, explainBacklog would wrongly blame the workers.
@@ -285,11 +295,13 @@ func (d *diagnosis) explain() {
 	if d.lagging.Description != "" && !d.faultExplainsBacklog() {
 		d.add(d.lagging, "%s", d.lagging.Description)
 	}
+
 	d.explainPausedGroups()
 	d.explainGroupLimits()
 	d.explainBatches()
 	d.explainGrowth()
 	d.explainSize()
+
 	// A short wait is worth a finding only if the queue would otherwise seem to have nothing to do.
 	if d.hasIncoming() && (d.Now.Sub(d.oldestIncoming) > normalIngestion || (d.Ready == 0 && len(d.Leased) == 0)) {
 		d.explainIncoming()
@@ -297,14 +309,17 @@ func (d *diagnosis) explain() {
 	if d.refused.Problem {
 		d.problems = append(d.problems, d.refused)
 	}
+
 	d.explainFaults("")
 	if d.incomplete {
 		d.add(QueueFinding{Cause: api.CauseDiagnosisIncomplete, Problem: true, Command: "queuebox-server doctor"},
 			"The queue's history or the other replicas' faults could not be read, so a problem may be missing. Check the database.")
 	}
+
 	if len(d.problems)+len(d.notes) == 0 {
 		d.explainNormal()
 	}
+
 	if d.MoreLeased {
 		d.warnings = append(d.warnings, missedLeasesWarning(d.queue.Name))
 	}
@@ -376,6 +391,7 @@ func (d *diagnosis) explainBacklog() {
 	served := len(d.Leased) > 0 || sum.Claimed+sum.Completed+sum.Failed > 0
 	draining := late && served && d.draining(wait)
 	f := QueueFinding{Problem: late && !draining}
+
 	switch {
 	case d.inFlightLimit, late && served && !d.rateLimit && d.nearInFlightLimit():
 		f.Cause = api.CauseInFlightLimit
@@ -448,23 +464,27 @@ func (d *diagnosis) explainKeys() {
 			delayed = append(delayed, k)
 		}
 	}
+
 	blocked := func(name string, total int, head string) string {
 		if total > 1 {
 			return fmt.Sprintf("%d ordering keys, including %q, are each blocked by a %s message.", total, name, head)
 		}
 		return fmt.Sprintf("Ordering key %q is blocked by a %s message.", name, head)
 	}
+
 	if len(dead) > 0 {
 		id := wireid.Message(dead[0].Head)
 		d.add(QueueFinding{Cause: api.CauseKeyBlockedByDead, Problem: true, MessageID: id, Command: d.command("redrive --id=" + id)},
 			"%s Redrive or purge message %s.", blocked(dead[0].Name, len(dead), "dead"), id)
 	}
+
 	if i := slices.IndexFunc(d.Leased, func(m storage.SampledMessage) bool { return running[m.Ref] != "" }); i >= 0 {
 		f, text := d.attempt(api.CauseKeyBlockedByRunning, &d.Leased[i])
 		f.Problem = d.hung(f.Running)
 		f.Command = d.revokeCommand(&d.Leased[i])
 		d.add(f, "%s %s If the worker is hung, revoke its claim.", blocked(running[d.Leased[i].Ref], len(running), "running"), text)
 	}
+
 	switch {
 	case len(d.retryingKeys) > 0:
 		k := slices.MaxFunc(d.retryingKeys, byReadyTime)

@@ -26,6 +26,7 @@ func newQueueGauges(dg *Diagnoser) *queueGauges {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
+
 	return &queueGauges{
 		Diagnoser: dg,
 		messages: desc("queuebox_queue_messages",
@@ -72,6 +73,7 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 	send := func(d *prometheus.Desc, value float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
+
 	// report sends the combined gauges of a group of queues.
 	report := func(label string, group []counts.Queue) {
 		byStatus := map[storage.Status]int64{}
@@ -100,6 +102,7 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 				oldestDue = max(oldestDue, st.Age(st.OldestDue()))
 			}
 		}
+
 		for status, n := range byStatus {
 			send(g.messages, float64(n), label, status.String())
 		}
@@ -109,12 +112,14 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 		send(g.oldestDue, oldestDue.Seconds(), label)
 		send(g.oldestClaim, oldestClaim.Seconds(), label)
 	}
+
 	ctx, cancel := context.WithTimeout(g.db.Life(), counts.SurveyWait)
 	defer cancel()
 	read := make(chan shared)
 	go func() { read <- g.recentShared(ctx) }()
 	queues, age := g.catalog.Counts.Scrape()
 	s := <-read
+
 	for label, causes := range g.problemsByLabel(&s) {
 		for cause, n := range causes {
 			send(g.problem, n, label, cause.String())
@@ -124,6 +129,7 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 	for label, n := range g.refusedByLabel(queues) {
 		send(g.refusedMessages, float64(n), label)
 	}
+
 	for i := range queues {
 		if i == g.cfg.QueueLabels {
 			report(telemetry.OtherQueues, queues[i:])

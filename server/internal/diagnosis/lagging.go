@@ -27,6 +27,7 @@ func (dg *Diagnoser) findLaggingKey(ctx context.Context, d *diagnosis) {
 	if lag <= NormalWait || d.queue.Paused {
 		return
 	}
+
 	count := ""
 	if st, err := dg.catalog.Counts.Recount(ctx, d.queue); err == nil { // a backlog may be too large to count
 		about := ""
@@ -35,6 +36,7 @@ func (dg *Diagnoser) findLaggingKey(ctx context.Context, d *diagnosis) {
 		}
 		count = fmt.Sprintf(" The queue has %s%s.", about, english.Plural(int(st.Blocked), "blocked message", ""))
 	}
+
 	d.lagging = QueueFinding{
 		Cause:   api.CauseWorkersBusy,
 		Problem: lag > normalBurst,

@@ -111,12 +111,14 @@ func (dg *Diagnoser) problemsByLabel(s *shared) map[string]map[api.QueueCause]fl
 	for _, cause := range faultCauses(faults[""]) {
 		replica[cause] = 1
 	}
+
 	queues, _ := dg.catalog.Counts.Queues()
 	all := slices.Concat(dg.withProblems(queues, s, faults), dg.missingQueues(queues, faults))
 	all = slices.DeleteFunc(all, func(q DiagnosedQueue) bool { return len(q.causes) == 0 })
 	slices.SortFunc(all, func(a, b DiagnosedQueue) int {
 		return cmp.Or(cmp.Compare(b.Urgency, a.Urgency), cmp.Compare(a.Name, b.Name))
 	})
+
 	byLabel := map[string]map[api.QueueCause]float64{"": replica, telemetry.OtherQueues: {}}
 	for i := range all {
 		label := all[i].Name

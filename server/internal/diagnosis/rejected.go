@@ -27,10 +27,12 @@ func (dg *Diagnoser) findRejected(ctx context.Context, d *diagnosis) error {
 	} else if !dg.keepsRejected(d.queue.Name + api.RejectedSuffix) {
 		return nil
 	}
+
 	q, found, err := dg.catalog.Find(ctx, fed.queue.Name+api.RejectedSuffix)
 	if !found {
 		return err
 	}
+
 	call, cancel := dg.db.Statement(ctx)
 	defer cancel()
 	unresolved := []storage.State{storage.StatePending, storage.StateProcessing, storage.StateDead}
@@ -39,11 +41,13 @@ func (dg *Diagnoser) findRejected(ctx context.Context, d *diagnosis) error {
 	if len(ms) == 0 {
 		return err
 	}
+
 	st, err := dg.catalog.Counts.Stats(ctx, q.ID)
 	kept := english.Plural(int(max(1, st.Live()+st.Dead)), "rejected event", "")
 	if st.Estimated&^storage.SetOf(storage.StatusCompleted) != 0 {
 		kept = "about " + kept
 	}
+
 	m := &ms[0]
 	d.rejected = QueueFinding{Cause: api.CauseSourceRejecting, Problem: true, Command: fed.command("relay replay"), Description: fmt.Sprintf(
 		"Queue %q keeps %s. Source %.64q could not process the newest: %s. Correct the source, reload it and replay the events, or have an admin purge them.",

@@ -25,10 +25,12 @@ func (dg *Diagnoser) RunningMessages(ctx context.Context, c access.Caller, queue
 	if ctx, err = dg.access.Begin(ctx, &c, access.ActListMessages); err != nil {
 		return nil, "", err
 	}
+
 	q, err := dg.catalog.For(c).Queue(ctx, queue)
 	if err != nil {
 		return nil, "", err
 	}
+
 	r := admin.ListRequest{Queue: queue, Filter: api.Filter{Statuses: []storage.Status{storage.StatusRunning}}, Page: api.Page{Size: size}, IncludePreview: true}
 	if st := dg.catalog.Counts.Last(q.ID); st.Live() > sampleRows {
 		call, cancel := dg.db.Statement(ctx)
@@ -37,6 +39,7 @@ func (dg *Diagnoser) RunningMessages(ctx context.Context, c access.Caller, queue
 		if err != nil {
 			return nil, "", err
 		}
+
 		if !s.MoreLeased && int64(len(s.Leased)) >= min(st.Running, int64(size)) {
 			if len(s.Leased) == 0 {
 				return nil, "", nil
@@ -49,6 +52,7 @@ func (dg *Diagnoser) RunningMessages(ctx context.Context, c access.Caller, queue
 			}
 		}
 	}
+
 	return dg.admin.ListMessages(ctx, c, r)
 }
 

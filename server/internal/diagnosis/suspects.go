@@ -130,6 +130,7 @@ func (dg *Diagnoser) review(queues []counts.Queue, s *shared) map[int64]verdict 
 			setAside[strings.TrimSuffix(q.Name, api.RejectedSuffix)] = true
 		}
 	}
+
 	suspicions := make([]suspicion, len(queues))
 	for i := range queues {
 		q := &queues[i]
@@ -161,6 +162,7 @@ func (dg *Diagnoser) review(queues []counts.Queue, s *shared) map[int64]verdict 
 			kept[q.ID] = v
 		}
 	}
+
 	vs.byQueue = kept
 	return maps.Clone(kept)
 }
@@ -183,10 +185,12 @@ func suspect(q *counts.Queue, recent history.Series) suspicion {
 	if backlog || mayBeUnhandled || uningested || full || heldUp || running > 2*q.DefaultLease {
 		return likely
 	}
+
 	onlyDelayed := stalled && st.Delayed() > 0
 	if len(recent.Points) == 0 && !onlyDelayed {
 		return unsuspected
 	}
+
 	// Apply the rules of the history, and assume the worst about the messages.
 	d := diagnosis{
 		queue:     *q.Queue,
@@ -199,6 +203,7 @@ func suspect(q *counts.Queue, recent history.Series) suspicion {
 	d.explainFailures()
 	d.explainReleases()
 	d.explainGrowth()
+
 	switch {
 	case len(d.problems) == 0:
 		return unsuspected
@@ -215,6 +220,7 @@ func (dg *Diagnoser) examineSuspects(ctx context.Context, queues []counts.Queue)
 	if dg.now().Before(dg.verdicts.next) {
 		return
 	}
+
 	s := dg.recentShared(ctx)
 	found := dg.review(queues, &s)
 	began := dg.now()
@@ -222,6 +228,7 @@ func (dg *Diagnoser) examineSuspects(ctx context.Context, queues []counts.Queue)
 		v := found[q.ID]
 		return !v.due(began)
 	})
+
 	turn := func(q *counts.Queue) time.Time {
 		v := found[q.ID]
 		if v.pending() {
@@ -233,6 +240,7 @@ func (dg *Diagnoser) examineSuspects(ctx context.Context, queues []counts.Queue)
 		return cmp.Or(turn(&a).Compare(turn(&b)), found[a.ID].suspected.Compare(found[b.ID].suspected))
 	})
 	queues = alternate(queues, found)
+
 	for i := range min(len(queues), maxExamined) {
 		_, err := dg.diagnose(ctx, *queues[i].Queue, false)
 		now := dg.now()
@@ -242,6 +250,7 @@ func (dg *Diagnoser) examineSuspects(ctx context.Context, queues []counts.Queue)
 				v.failed = true
 			})
 		}
+
 		// The cap keeps a database stall from postponing the next examinations for long.
 		took := min(now.Sub(began), 2*maxExamineTime)
 		dg.verdicts.next = now.Add(examinePace.After(took))

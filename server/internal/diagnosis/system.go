@@ -39,11 +39,13 @@ func (dg *Diagnoser) System(ctx context.Context, c access.Caller) (s System, err
 	if ctx, err = dg.access.BeginUnscoped(ctx, &c, access.ActListWorkers); err != nil {
 		return s, err
 	}
+
 	s.Version = dg.cfg.Version
 	s.Database = dg.db.Capabilities()
 	if warning := dg.db.DiskWarning(); warning != "" {
 		s.Warnings = append(s.Warnings, warning)
 	}
+
 	shared := dg.shared.Peek(struct{}{}).Value // the database may not answer
 	faults := dg.currentFaults(&shared)[""]
 	for i := range faults {
@@ -51,6 +53,7 @@ func (dg *Diagnoser) System(ctx context.Context, c access.Caller) (s System, err
 			s.Warnings = append(s.Warnings, f.Description+" "+reportedBy(f))
 		}
 	}
+
 	for _, f := range dg.broker.Jobs.Failures() {
 		switch {
 		case f.Queue == "":
@@ -71,6 +74,7 @@ func (dg *Diagnoser) System(ctx context.Context, c access.Caller) (s System, err
 	}
 	view := dg.broker.Workers.WithLocal(remote, "")
 	s.Warnings = append(s.Warnings, view.Warnings...)
+
 	addresses, queues := map[string]map[string]bool{dg.cfg.Replica: {}}, map[string]map[string]bool{dg.cfg.Replica: {}}
 	for queue, activity := range view.Queues {
 		if !dg.access.Permits(&c, queue) {
@@ -85,6 +89,7 @@ func (dg *Diagnoser) System(ctx context.Context, c access.Caller) (s System, err
 			queues[a.Replica][queue] = true
 		}
 	}
+
 	others := slices.DeleteFunc(slices.Sorted(maps.Keys(addresses)), func(name string) bool { return name == dg.cfg.Replica })
 	for _, name := range slices.Insert(others, 0, dg.cfg.Replica) {
 		s.Replicas = append(s.Replicas, ReplicaInfo{name, len(addresses[name]), len(queues[name])})

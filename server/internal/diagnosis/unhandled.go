@@ -30,6 +30,7 @@ func (dg *Diagnoser) findUnhandled(ctx context.Context, d *diagnosis) error {
 	if d.recent.Total().Released > 0 {
 		searches = append(searches, p)
 	}
+
 	call, cancel := dg.db.Statement(ctx)
 	defer cancel()
 	for i := 0; i < len(searches) && !d.unhandled.Problem; i++ {

@@ -71,6 +71,7 @@ func (dg *Diagnoser) ListWorkers(ctx context.Context, c access.Caller, queue, pa
 	if ctx, err = begin(ctx, &c, access.ActListWorkers); err != nil {
 		return out, err
 	}
+
 	var v api.Validator
 	after := v.QueuePageToken(pageToken)
 	if queue != "" {
@@ -82,6 +83,7 @@ func (dg *Diagnoser) ListWorkers(ctx context.Context, c access.Caller, queue, pa
 	if err := v.Err(); err != nil {
 		return out, err
 	}
+
 	queues := make([]storage.Queue, 1)
 	if queue != "" {
 		queues[0], _, err = dg.catalog.For(c).Refresh(ctx, queue)
@@ -92,6 +94,7 @@ func (dg *Diagnoser) ListWorkers(ctx context.Context, c access.Caller, queue, pa
 	if err != nil {
 		return out, err
 	}
+
 	view, err := dg.workerView(ctx, queue)
 	if err != nil {
 		return out, err
@@ -112,12 +115,14 @@ func (dg *Diagnoser) ListWorkers(ctx context.Context, c access.Caller, queue, pa
 		ids[q.Name] = q.ID
 	}
 	names := slices.Sorted(maps.Keys(ids))
+
 	began := dg.now()
 	for i, name := range names {
 		if i == workerPageQueues || len(out.Workers) >= maxListedWorkers || (i > 0 && dg.now().Sub(began) > workerPageTime) {
 			out.NextToken = api.QueuePageToken(names[i-1])
 			break
 		}
+
 		var s storage.QueueSample
 		if ids[name] != 0 {
 			if s, err = dg.sample(ctx, ids[name], 0); err != nil {
@@ -127,6 +132,7 @@ func (dg *Diagnoser) ListWorkers(ctx context.Context, c access.Caller, queue, pa
 		if s.MoreLeased {
 			out.Warnings = append(out.Warnings, missedLeasesWarning(name))
 		}
+
 		workers := mergeWorkers(name, view.Queues[name], s.Leased, out.Now)
 		if len(workers) > maxListedWorkers {
 			out.Warnings = append(out.Warnings, fmt.Sprintf("queue %q has %d workers; only the first %d are listed", name, len(workers), maxListedWorkers))
@@ -177,6 +183,7 @@ func mergeWorkers(queue string, activity []presence.Activity, leased []storage.S
 		holders[m.WorkerID] = w
 		holderOf[m.Ref.Position] = m.WorkerID
 	}
+
 	// Sort the activity from oldest to newest. The loop below overwrites a worker's replica and
 	// address with each entry, so the newest values remain.
 	slices.SortFunc(activity, func(a, b presence.Activity) int { return cmp.Compare(b.Idle, a.Idle) })
@@ -195,6 +202,7 @@ func mergeWorkers(queue string, activity []presence.Activity, leased []storage.S
 			Held: holder.Held, LastSeen: api.Later(holder.LastSeen, now.Add(-a.Idle)),
 		}
 	}
+
 	for _, w := range active {
 		delete(holders, w.ID)
 	}

@@ -49,6 +49,7 @@ func parseOptions(rawQuery string) (*queueboxv1.EnqueueRequest, error) {
 	if err != nil {
 		return nil, invalid("(query)", "is malformed; percent-encode its names and values")
 	}
+
 	request, object := &queueboxv1.EnqueueRequest{}, map[string]any{}
 	for _, param := range slices.Sorted(maps.Keys(query)) {
 		value := query.Get(param)
@@ -74,6 +75,7 @@ func parseOptions(rawQuery string) (*queueboxv1.EnqueueRequest, error) {
 			object[name].(map[string]string)[key] = value
 		}
 	}
+
 	data, err := json.Marshal(object)
 	if err != nil {
 		return nil, fmt.Errorf("encode the query: %w", err)

@@ -106,12 +106,14 @@ func (s *scanner) message(desc protoreflect.MessageDescriptor, path string) erro
 		if field == nil {
 			return invalid(join(path, clip(name)), "is not a field of %s; check the spelling or upgrade the server", desc.FullName())
 		}
+
 		path := join(path, string(field.Name()))
 		start := s.InputOffset()
 		if seen[field] {
 			return invalid(path, "is repeated; send it once")
 		}
 		seen[field] = true
+
 		if err := s.field(field, path); err != nil {
 			return err
 		}
@@ -119,9 +121,11 @@ func (s *scanner) message(desc protoreflect.MessageDescriptor, path string) erro
 		if desc.FullName() == messageFilter && emptyValue(s.data[start:s.InputOffset()]) {
 			return invalid(path, "is empty; give it a value or omit it")
 		}
+
 		if !s.checkValues {
 			return nil
 		}
+
 		alone := dynamicpb.NewMessage(desc)
 		if protojson.Unmarshal(fmt.Appendf(nil, "{%q%s}", name, s.data[start:s.InputOffset()]), alone) != nil {
 			return invalid(path, "has an invalid value; want %s", expected(field))

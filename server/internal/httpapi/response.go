@@ -30,6 +30,7 @@ func statusOf(code codes.Code, reason api.Reason, field string) int {
 	case reason == api.ReasonUnimplemented && field != "":
 		return http.StatusBadRequest
 	}
+
 	switch code {
 	case codes.InvalidArgument, codes.FailedPrecondition, codes.OutOfRange:
 		return http.StatusBadRequest

@@ -61,6 +61,7 @@ func newRPCs(gateway *grpcapi.Gateway) map[string]rpc {
 		connect.WithCodec(&codec{"proto", proto.Marshal, gateway.Unmarshal, gateway.CountItems}),
 		connect.WithCompression("gzip", nil, nil), // removes the default compression
 	)
+
 	rpcs := map[string]rpc{}
 	for _, m := range gateway.Methods {
 		call := func(ctx context.Context, r *request) (*result, error) {
@@ -72,16 +73,19 @@ func newRPCs(gateway *grpcapi.Gateway) map[string]rpc {
 				}
 				defer release()
 			}
+
 			err := r.codec.unmarshal(r.data, msg)
 			if err != nil {
 				return nil, toConnect(m.Reject(ctx, err))
 			}
 			r.data = nil
+
 			if msg, err = m.Call(ctx, msg); err != nil {
 				return nil, toConnect(err)
 			}
 			return &result{msg}, nil
 		}
+
 		path := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name())
 		rpcs[path] = rpc{m, connect.NewUnaryHandlerSimple(path, call, options)}
 	}
@@ -126,6 +130,7 @@ func (s *Server) serveCall(rw http.ResponseWriter, r *http.Request, method strin
 ) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
+
 	ctx, err := s.authenticate(ctx, r, string(m.Name()))
 	r = r.WithContext(ctx)
 	w := s.newResponse(rw, r)
@@ -133,15 +138,18 @@ func (s *Server) serveCall(rw http.ResponseWriter, r *http.Request, method strin
 		w.refused(err)
 		return toConnect(m.Reject(ctx, err))
 	}
+
 	body := &body{ReadCloser: r.Body, ctx: ctx, limits: s.limits, rpc: string(m.Name()), announced: r.ContentLength, limit: maxBytes, reject: reject}
 	defer body.release()
 	r.Body = body
+
 	// Release the call's context and request memory before sending the response. Otherwise, a client
 	// could keep both in use by not reading the response.
 	w.encoded = func() {
 		cancel()
 		body.release()
 	}
+
 	switch encoding := strings.Join(r.Header.Values("Content-Encoding"), ","); {
 	case err != nil:
 	case r.Method != method:

@@ -70,11 +70,13 @@ func New(o options.Options, t Transport) (*Replica, error) {
 	if err := validate(&o); err != nil {
 		return nil, fmt.Errorf("invalid configuration: %w", err)
 	}
+
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
 	db, err := store.New(o.Store, o.Registry, now)
 	if err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
+
 	r := &Replica{
 		log:     o.Logger,
 		DB:      db,
@@ -83,6 +85,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		Faults:  fault.NewTable(db, o.Replica, now),
 	}
 	delivered := watchStorage(db, r.Faults, now)
+
 	r.Access = access.New(access.Config{
 		RequirePrincipal: t.RequirePrincipal,
 		PrincipalLimits:  o.PrincipalLimits,
@@ -106,6 +109,7 @@ func New(o options.Options, t Transport) (*Replica, error) {
 		Logger:    o.Logger,
 		Now:       now,
 	})
+
 	r.Broker = broker.New(broker.Config{
 		Replica:         o.Replica,
 		MaxPayloadBytes: o.MaxPayloadBytes,

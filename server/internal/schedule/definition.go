@@ -121,6 +121,7 @@ func (d *Definition) compile(zones *zoneCache) *Problem {
 			return problem("attributes."+name, "is set by the server; use another name")
 		}
 	}
+
 	switch d.zone = zones.load(d.TimeZone); {
 	case d.CatchUp < time.Minute || d.CatchUp > 366*24*time.Hour:
 		return problem("catch-up", "is %s; use 1m to 366d", duration.Format(d.CatchUp))

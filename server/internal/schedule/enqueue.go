@@ -40,6 +40,7 @@ func (s *Scheduler) enqueueTick(ctx context.Context, d *Definition, tick time.Ti
 	if s.suspends(payer, d.Queue) {
 		return "", errSuspended
 	}
+
 	m := d.Message(tick)
 	if d.Overlap == "skip" {
 		switch key, err := s.unfinishedKey(ctx, &m); {
@@ -51,6 +52,7 @@ func (s *Scheduler) enqueueTick(ctx context.Context, d *Definition, tick time.Ti
 			return tickSkipped, nil
 		}
 	}
+
 	res, err := s.enqueue(ctx, payer, d, m, broker.EnqueueOptions{AllowReservedKeys: true})
 	switch {
 	case err != nil && api.AsError(err).Reason == api.ReasonIdempotencyKeyReused:

@@ -51,6 +51,7 @@ func (r *runner) poll(ctx context.Context, e *entry, clock reading) (due bool, w
 	if e.running || e.def.Paused || e.suspended || e.def.next == nil {
 		return false, forever
 	}
+
 	now := clock.now
 	exact := clock.err == nil
 	// The local timer does not notice if the database clock jumps forward, and a tick is dropped
@@ -61,9 +62,11 @@ func (r *runner) poll(ctx context.Context, e *entry, clock reading) (due bool, w
 		r.scheduler.reportFailure(ctx, e, "waiting for the database clock")
 		wait = min(wait, time.Minute) // keeps the failure reported
 	}
+
 	if e.retry.After(clock.local) {
 		return false, min(wait, e.retry.Sub(clock.local))
 	}
+
 	if !e.tick.After(now) {
 		if !r.admit(e) {
 			return false, wait
@@ -74,6 +77,7 @@ func (r *runner) poll(ctx context.Context, e *entry, clock reading) (due bool, w
 			e.tick = e.def.next(later(e.done, e.def.Since))
 		}
 	}
+
 	if e.tick.After(now) {
 		return false, min(wait, e.tick.Sub(now))
 	}
@@ -99,6 +103,7 @@ func (r *runner) pick(ctx context.Context, e *entry, now time.Time) {
 			from = t
 		}
 	}
+
 	// The first call counts no missed ticks, because another process has usually enqueued the ticks
 	// that were due before this replica started the schedule.
 	missed := 0
@@ -109,6 +114,7 @@ func (r *runner) pick(ctx context.Context, e *entry, now time.Time) {
 		until := now.Add(-max(fault.UsualGrace, now.Sub(from)))
 		r.addGap(e, gap{def: *d, after: handled, until: until, beforeStart: e.done.IsZero()})
 	}
+
 	e.done = from
 	e.tick = d.next(from)
 	if missed > 0 {

@@ -99,6 +99,7 @@ func suspensionFault(k ownedQueue, found *suspension) fault.Fault {
 func (r *runner) suspend() map[ownedQueue]*suspension {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	type lookup struct {
 		identities []auth.Identity
 		principal  *auth.Principal
@@ -112,11 +113,13 @@ func (r *runner) suspend() map[ownedQueue]*suspension {
 			known = lookup{d.Owner.Identities, r.scheduler.principalOf(d.Owner)}
 			latest[d.Owner.Name] = known
 		}
+
 		was := e.suspended
 		e.suspended = r.scheduler.suspends(known.principal, d.Queue)
 		if was && !e.suspended {
 			r.signal()
 		}
+
 		if !e.suspended || d.Paused {
 			continue
 		}

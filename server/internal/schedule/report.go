@@ -81,6 +81,7 @@ func (s *Scheduler) checkGap(ctx context.Context, g gap) {
 	if tick.IsZero() {
 		return
 	}
+
 	ctx, cancel := s.db.Statement(ctx)
 	defer cancel()
 	if g.beforeStart && d.readOnly {
@@ -91,10 +92,12 @@ func (s *Scheduler) checkGap(ctx context.Context, g gap) {
 		}
 		g.after = later(g.after, mark.WriteTime)
 	}
+
 	q, found, _ := s.catalog.Find(ctx, d.Queue) // a failure leaves the tick unchecked
 	if !found {
 		return
 	}
+
 	absent := func(t time.Time) bool {
 		_, err := s.db.FindByKey(ctx, q.ID, d.Message(t).IdempotencyKey)
 		return errors.Is(err, storage.ErrMessageNotFound)
@@ -108,6 +111,7 @@ func (s *Scheduler) checkGap(ctx context.Context, g gap) {
 			return
 		}
 	}
+
 	f := scheduleFault(d)
 	f.Subject += " missed"
 	f.Lasts = missedFor

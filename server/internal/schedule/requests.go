@@ -166,6 +166,7 @@ func (s *Scheduler) PutSchedule(ctx context.Context, c access.Caller, spec Spec)
 	if ctx, err = s.access.Begin(ctx, &c, access.ActPutSchedule); err != nil {
 		return Schedule{}, err
 	}
+
 	v := api.Validator{AllowReservedKeys: true}
 	checkName(&v, "schedule.", spec.Queue, spec.Name)
 	d := s.compile(&v, spec)
@@ -179,6 +180,7 @@ func (s *Scheduler) PutSchedule(ctx context.Context, c access.Caller, spec Spec)
 	if err := v.Err(); err != nil {
 		return Schedule{}, err
 	}
+
 	if p := c.Principal; p != nil {
 		d.Owner = owner{Name: p.Name, Identities: p.Identities}
 	}
@@ -193,10 +195,12 @@ func (s *Scheduler) PutSchedule(ctx context.Context, c access.Caller, spec Spec)
 				d.ContentType = cmp.Or(spec.ContentType, f.def.ContentType)
 			}
 		}
+
 		d.Since = time.Time{}
 		if f.def != nil && f.def.sameTicks(d) {
 			d.Since = f.def.Since // a new payload must not drop a tick that is due
 		}
+
 		return d, s.admit(ctx, c, f, &d.Spec)
 	})
 }
@@ -322,6 +326,7 @@ func (s *Scheduler) PreviewSchedule(ctx context.Context, c access.Caller, spec S
 	if ctx, err = s.beginScheduleRead(ctx, &c, access.ActPreviewSchedule, spec.Queue); err != nil {
 		return nil, err
 	}
+
 	var (
 		v api.Validator
 		f foundSchedule
@@ -338,6 +343,7 @@ func (s *Scheduler) PreviewSchedule(ctx context.Context, c access.Caller, spec S
 	if err := cmp.Or(err, v.Err()); err != nil {
 		return nil, err
 	}
+
 	t, err := s.db.Clock.Read(ctx)
 	for range min(cmp.Or(count, 5), maxPreviewTicks) {
 		if t = f.def.nextRun(t); t.IsZero() || t.Unix() > api.MaxUnixTime {
@@ -368,6 +374,7 @@ func (s *Scheduler) ListSchedules(ctx context.Context, c access.Caller, queue st
 	if ctx, err = s.beginScheduleRead(ctx, &c, access.ActListSchedules, queue); err != nil {
 		return nil, "", err
 	}
+
 	var v api.Validator
 	size := v.PageSize(cmp.Or(p.Size, api.MaxPageSize))
 	room := api.MaxResponseBytes(s.cfg.MaxPayloadBytes) / 2
@@ -379,10 +386,12 @@ func (s *Scheduler) ListSchedules(ctx context.Context, c access.Caller, queue st
 	if err := v.Err(); err != nil {
 		return nil, "", err
 	}
+
 	now, err := s.db.Clock.Read(ctx)
 	if err != nil {
 		return nil, "", err
 	}
+
 	// add returns false once it has found a schedule for the next page.
 	add := func(d *Definition) bool {
 		switch {
@@ -397,6 +406,7 @@ func (s *Scheduler) ListSchedules(ctx context.Context, c access.Caller, queue st
 		}
 		return true
 	}
+
 	for _, d := range s.file.Load().Schedules {
 		if !add(d) {
 			return page, nextToken, nil

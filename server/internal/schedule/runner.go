@@ -232,6 +232,7 @@ func (r *runner) finish(ctx context.Context, a attempt, status string, err error
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	defer r.signal()
+
 	e := a.entry
 	e.running = false
 	if !e.def.readOnly {
@@ -241,6 +242,7 @@ func (r *runner) finish(ctx context.Context, a attempt, status string, err error
 			delete(r.running, a.queue)
 		}
 	}
+
 	switch {
 	case errors.Is(err, errQueueGone):
 		delete(r.stored, a.id)

@@ -84,6 +84,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *
 	}
 	s.runner = newRunner(s)
 	s.file.Store(&File{})
+
 	s.storedTicks = m.Enum("queuebox_stored_schedule_ticks_total",
 		"Ticks of stored schedules that this replica handled, by outcome: `enqueued`, `duplicate`, `skipped` or "+
 			"`missed`.",
@@ -93,6 +94,7 @@ func New(cfg Config, db *store.DB, ac *access.Control, cat *catalog.Catalog, b *
 		_, failing := s.runner.countStored()
 		return failing
 	})
+
 	b.Jobs.Add("schedules", syncInterval, func(ctx context.Context) (bool, error) {
 		err := s.sync(ctx)
 		s.reviewOwners(ctx)

@@ -89,11 +89,13 @@ func (s *Scheduler) write(ctx context.Context, f *foundSchedule, name string, d 
 			return err
 		}
 	}
+
 	call, cancel := s.db.Statement(ctx)
 	defer cancel()
 	if err := s.db.PutRecord(call, p); err != nil {
 		return err
 	}
+
 	// Read the version and the write time. After a failure, sync does so.
 	stored, err := s.load(ctx, []string{p.Name})
 	if err == nil {
@@ -115,6 +117,7 @@ func (s *Scheduler) write(ctx context.Context, f *foundSchedule, name string, d 
 func (s *Scheduler) eachStored(ctx context.Context, c access.Caller, queue, after string, visit func(*Definition) bool) error {
 	call, cancel := s.db.Statement(ctx)
 	defer cancel()
+
 	r := storage.RecordRange{Kind: scheduleKind}
 	ids := map[string]int64(nil)
 	if queue != "" {
@@ -125,6 +128,7 @@ func (s *Scheduler) eachStored(ctx context.Context, c access.Caller, queue, afte
 		r = scheduleRange(q.ID)
 		ids = map[string]int64{queue: q.ID}
 	}
+
 	for r.After = max(r.After, after); ; {
 		records, err := s.db.ListRecords(call, r, schedulesPerRead)
 		if len(records) > 0 && ids == nil && err == nil {
@@ -159,10 +163,12 @@ func (s *Scheduler) sync(ctx context.Context) (err error) {
 			since = s.synced.Add(-syncOverlap)
 		}
 	}
+
 	versions, err := s.db.RecordVersions(ctx, scheduleKind, since)
 	if err != nil {
 		return err
 	}
+
 	for ids := range slices.Chunk(s.runner.outdated(versions, since.IsZero()), schedulesPerRead) {
 		current, err := s.load(ctx, ids)
 		if err != nil {
@@ -172,6 +178,7 @@ func (s *Scheduler) sync(ctx context.Context) (err error) {
 			s.runner.setStored(id, current[id])
 		}
 	}
+
 	s.synced = now
 	if !since.IsZero() {
 		return nil

@@ -73,6 +73,7 @@ func (c *Cache[K, V]) fetch(ctx context.Context, key K) (V, error) {
 		c.flights[key] = flights
 	}
 	c.mu.Unlock()
+
 	u := gate.From(ctx)
 	// Package fmt would double the goroutine stack size of a waiting claim request.
 	done := flights.DoChan(strconv.Itoa(int(u.Class))+" "+u.Owner(), func() (_ any, err error) {
@@ -86,6 +87,7 @@ func (c *Cache[K, V]) fetch(ctx context.Context, key K) (V, error) {
 				err = api.FromPanic(p)
 			}
 		}()
+
 		// The load is shared, so one caller's cancellation must not fail it.
 		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeout)
 		defer cancel()
@@ -97,6 +99,7 @@ func (c *Cache[K, V]) fetch(ctx context.Context, key K) (V, error) {
 		c.store(key, v, sequence)
 		return v, nil
 	})
+
 	select {
 	case r := <-done:
 		v, _ := r.Val.(V)

@@ -80,6 +80,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 	m.claims = m.Vec("queuebox_messages_claimed_total",
 		"Messages delivered to workers, including replayed claims. A rate far above completions means that "+
 			"attempts fail.", "queue")
+
 	m.settlements = m.Vec("queuebox_messages_settled_total",
 		"[STABLE] Settlements that took effect, including those of client transactions, by outcome: `completed`, "+
 			"`retried`, `dead`, `released` or `cancelled`.", "queue", "outcome")
@@ -88,6 +89,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 			"(usually, another transaction had locked the message), `idempotency_key_reused` (by a follow-up) or "+
 			"`batch_refused` (a follow-up named a closed or unknown batch). If `claim_lost` rises, renew or lengthen "+
 			"leases.", "queue", "reason")
+
 	m.cancels = m.Vec("queuebox_cancels_total",
 		"Cancel requests, by effect: `cancelled`, `requested` (the worker is asked to stop) or `finished` (too "+
 			"late).", "queue", "state")
@@ -97,16 +99,19 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 	m.redrives = m.Vec("queuebox_redriven_total", "Dead letters returned to their queue.", "queue")
 	m.purges = m.Vec("queuebox_purged_total",
 		"Messages deleted by PurgeMessages. Each request is also logged.", "queue")
+
 	m.deaths = m.Vec("queuebox_messages_dead_total",
 		"[STABLE] New dead letters from any source: `rejected` (by a worker), `attempts_exhausted`, "+
 			"`lease_expired` (on the last attempt), `expired` or `idempotency_key_reused` (by a client transaction).", "queue", "reason")
 	m.reclaims = m.Vec("queuebox_leases_reclaimed_total",
 		"[STABLE] Expired leases, including those ended by `release_on_close`, counted when the message is claimed "+
 			"again or swept.", "queue")
+
 	m.ingested = m.Vec("queuebox_client_tx_ingested_total",
 		"Rows enqueued by client transactions: `inserted`, `duplicate` (dropped), `key_reused` (stored as a dead "+
 			"letter) or `refused` (cannot become a message; the log has the cause).", "result")
 	m.countIngested(&storage.IngestResult{})
+
 	seconds := []float64{.005, .025, .1, .5, 2.5, 10, 60, 300, 1800, 10800}
 	m.waitTimes = m.histogram("queuebox_message_wait_seconds",
 		"[STABLE] Time from when a message became ready until it was claimed, for each attempt, unless it follows "+
@@ -122,6 +127,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 			"worker pauses and network delays.", "result")
 	m.RenewalsOK = renewals.WithLabelValues("ok")
 	m.RenewalsLost = renewals.WithLabelValues("lost")
+
 	m.claimStatements = m.Vec("queuebox_claim_statements_total",
 		"Claim queries, by trigger: `call` (a request), `wake` (an enqueue, settlement or notification), `timer` "+
 			"(a delay or lease ended), `more` (the previous result was full) or `poll`. If `poll` dominates on a busy "+
@@ -135,6 +141,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 	m.unclaims = m.Enum("queuebox_unclaims_total",
 		"Claims undone because the messages could not be sent: `unclaimed` (returned to the queue), `kept` (no "+
 			"current claim) or `failed` (the messages wait for their leases to expire).", "result", "unclaimed", "kept", "failed")
+
 	m.notificationsSent = m.Enum("queuebox_notifications_sent_total",
 		"Notifications to other replicas: `ok` or `failed` (retried about once a second).", "result", "ok", "failed")
 	m.signals = m.Enum("queuebox_signals_total",
@@ -167,6 +174,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 	m.batchSplits = m.Enum("queuebox_batch_splits_total",
 		"Failed batches that were split and retried, usually because another transaction had locked an idempotency "+
 			"or ordering key.", "lane", lanes...)
+
 	requests := m.Vec("queuebox_batch_requests_total",
 		"Requests included in write batches. Sustained traffic in the lane `lock_wait` suggests that a transaction "+
 			"was left open.", "lane")
@@ -273,6 +281,7 @@ func (m *Metrics) newQueueSeries(label string) *queueSeries {
 			storage.ItemBatchUnknown: m.rejections.WithLabelValues(label, "batch_refused"),
 		},
 	}
+
 	for o := storage.OutcomeCompleted; o <= storage.OutcomeCancelled; o++ {
 		s.settled[o] = m.settlements.WithLabelValues(label, api.OutcomeLabel(o))
 	}

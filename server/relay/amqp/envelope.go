@@ -78,6 +78,7 @@ func setProperty(p *amqp091.Publishing, name, value string) (isProperty bool, _ 
 	default:
 		return false, nil
 	}
+
 	if len(value) > maxShortString {
 		return true, fmt.Errorf("is longer than %d bytes", maxShortString)
 	}

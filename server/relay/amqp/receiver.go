@@ -61,6 +61,7 @@ func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *rel
 	if prefetch == 0 {
 		return ctx.Err()
 	}
+
 	ch, err := conn.Channel()
 	if err != nil {
 		return fmt.Errorf("open a channel: %w", err)
@@ -68,6 +69,7 @@ func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *rel
 	// Close the channel before the connection, so that the broker processes the last acknowledgement.
 	defer ch.Close() //nolint:errcheck // the broker redelivers what was not acknowledged
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
+
 	if err := ch.Qos(prefetch, 0, false); err != nil {
 		return err
 	}
@@ -82,6 +84,7 @@ func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *rel
 		return err
 	}
 	s.Connected()
+
 	// Copy the deliveries to a buffered channel, so that all those that have arrived can be stored in
 	// one batch. The library's own Go channel is unbuffered. The prefetch limit ensures that the
 	// copying never blocks.
@@ -92,6 +95,7 @@ func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *rel
 			arrived <- &d
 		}
 	}()
+
 	for ctx.Err() == nil {
 		var last *amqp091.Delivery
 		select {
@@ -105,6 +109,7 @@ func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *rel
 		case last == nil:
 			return errors.New("the broker canceled the consumer; the queue was deleted or is unavailable")
 		}
+
 		events := []relay.Event{eventOf(last)}
 		for range len(arrived) {
 			last = <-arrived
@@ -113,10 +118,12 @@ func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *rel
 		if err := s.Store(ctx, events); err != nil {
 			return err
 		}
+
 		const multiple = true
 		if err := last.Ack(multiple); err != nil && !ch.IsClosed() {
 			return err
 		}
+
 		if larger := min(2*prefetch, r.Prefetch); larger > prefetch && s.AwaitRoom(ctx, larger) == larger {
 			return nil
 		}

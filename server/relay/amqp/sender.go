@@ -119,6 +119,7 @@ func publishing(d *relay.Delivery) (_ *amqp091.Publishing, headerBytes int, _ er
 	if !isShortString(d.ContentType) || !isShortString(d.ContentEncoding) {
 		return nil, 0, deadLetter(relay.CodeInvalidHeader, "the content type or encoding is longer than %d bytes or is not valid UTF-8", maxShortString)
 	}
+
 	p := &amqp091.Publishing{
 		DeliveryMode: amqp091.Persistent, MessageId: d.ID, ContentType: d.ContentType, ContentEncoding: d.ContentEncoding, Body: d.Body,
 		Headers: make(amqp091.Table, len(d.Headers)),
@@ -126,6 +127,7 @@ func publishing(d *relay.Delivery) (_ *amqp091.Publishing, headerBytes int, _ er
 	if id := d.Headers["X-Correlation-Id"]; isShortString(id) {
 		p.CorrelationId = id
 	}
+
 	const frameOverhead, fieldOverhead = 64, 6
 	headerBytes = frameOverhead + len(p.MessageId) + len(p.ContentType) + len(p.ContentEncoding) + len(p.CorrelationId)
 	for name, value := range d.Headers {

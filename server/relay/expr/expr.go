@@ -147,6 +147,7 @@ func (e Env) Compile(source string, kind Kind) (*Expr, error) {
 	if source == "" {
 		return nil, nil //nolint:nilnil // an absent option
 	}
+
 	env, err := e.env()
 	if err != nil {
 		return nil, err
@@ -160,6 +161,7 @@ func (e Env) Compile(source string, kind Kind) (*Expr, error) {
 		}
 		return nil, fmt.Errorf("invalid expression at column %d: %s%s", first.Location.Column()+1, first.Message, hint)
 	}
+
 	switch got := ast.OutputType().Kind(); {
 	case got == types.DynKind:
 	case kind == Condition && got != types.BoolKind:
@@ -172,6 +174,7 @@ func (e Env) Compile(source string, kind Kind) (*Expr, error) {
 			return nil, errors.New("the yaml functions are not available, because their cost has no bound; use json.encode or json.parse")
 		}
 	}
+
 	unwrapOperands(ast.NativeRep())
 	program, err := env.Program(ast, cel.CostLimit(costLimit), jsonCosts())
 	if err != nil {

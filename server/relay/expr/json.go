@@ -120,6 +120,7 @@ func toNative(v ref.Val, budget *int) (_ any, err error) {
 	if *budget < 0 {
 		return nil, fmt.Errorf("the result is larger than %d MiB", maxResultBytes>>20)
 	}
+
 	switch v := v.(type) {
 	case sentValue:
 		*budget -= len(v.origin().text)

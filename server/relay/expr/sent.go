@@ -160,11 +160,13 @@ func unwrapOperands(a *ast.AST) {
 		}
 		return operands
 	}
+
 	ast.PostOrderVisit(a.Expr(), ast.NewExprVisitor(func(e ast.Expr) {
 		for i, entry := range e.AsMap().Entries() {
 			pair := entry.AsMapEntry()
 			e.AsMap().Entries()[i] = factory.NewMapEntry(entry.ID(), through("@unwrap", pair.Key())[0], pair.Value(), pair.IsOptional())
 		}
+
 		call := e.AsCall()
 		function := "@unwrap"
 		if name := call.FunctionName(); strings.HasPrefix(name, "json.") && len(call.Args()) == 1 {
@@ -175,6 +177,7 @@ func unwrapOperands(a *ast.AST) {
 			a.SetReference(e.ID(), ast.NewFunctionReference("@"+name))
 			return
 		}
+
 		switch call.FunctionName() {
 		case "", operators.Conditional, operators.OptSelect, "dyn", "first", "last", "or", "orValue", "value", "hasValue",
 			"optional.of", "optional.ofNonZeroValue", "optional.unwrap", "unwrapOpt":
@@ -187,6 +190,7 @@ func unwrapOperands(a *ast.AST) {
 		case "string":
 			function = "@spell"
 		}
+
 		args := through(function, slices.Clone(call.Args())...)
 		if call.IsMemberFunction() {
 			e.SetKindCase(factory.NewMemberCall(e.ID(), call.FunctionName(), through(function, call.Target())[0], args...))

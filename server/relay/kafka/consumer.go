@@ -52,6 +52,7 @@ func newConsumer(s *relay.Section) (relay.Receiver, error) {
 	if err := s.Decode(&spec); err != nil {
 		return nil, err
 	}
+
 	opts, err := spec.Cluster.options(s)
 	switch {
 	case err != nil:
@@ -68,6 +69,7 @@ func newConsumer(s *relay.Section) (relay.Receiver, error) {
 			return nil, s.Errorf(fmt.Sprintf("topics[%d]", i), "%q %w", topic, err)
 		}
 	}
+
 	return &consumer{group: spec.Group, topics: spec.Topics, opts: append(opts,
 		kgo.ConsumerGroup(spec.Group), kgo.ConsumeTopics(spec.Topics...),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
@@ -104,6 +106,7 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 			w.connectErr.Store(&err)
 		}
 	}
+
 	// The client must outlive ctx, because client.Close commits the final offsets after ctx ends.
 	clientCtx, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
@@ -120,16 +123,19 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 		defer time.AfterFunc(leaveTimeout, abort).Stop()
 		client.Close()
 	}()
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	watching, stop := context.WithCancel(ctx)
 	defer stop()
 	wg.Go(func() { w.run(watching, client, c.group, c.topics) })
+
 	for {
 		fetches := client.PollRecords(ctx, pollRecords)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+
 		for _, failure := range fetches.Errors() {
 			err := failure.Err
 			if failure.Topic != "" {
@@ -147,11 +153,13 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 				s.Disconnected(ctx, err)
 			}
 		}
+
 		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
 			if n := len(p.Records); n > 0 {
 				w.advance(ctx, partition{p.Topic, p.Partition}, min(p.LogStartOffset, p.Records[0].Offset), p.Records[n-1].Offset+1)
 			}
 		})
+
 		records := fetches.Records()
 		events := make([]relay.Event, 0, len(records))
 		for _, r := range records {

@@ -62,12 +62,14 @@ func (c *clusterSpec) options(s *relay.Section) ([]kgo.Opt, error) {
 			return nil, s.Errorf(fmt.Sprintf("brokers[%d]", i), "want HOST:PORT, such as kafka.example:9092")
 		}
 	}
+
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(c.Brokers...), kgo.ClientID("queuebox"), kgo.DisableClientMetrics(),
 		// Refresh metadata more often than by default. With the default settings, the client can take
 		// 5 seconds to find a new partition leader and 5 minutes to find a new partition.
 		kgo.MetadataMinAge(250 * time.Millisecond), kgo.MetadataMaxAge(30 * time.Second),
 	}
+
 	config, err := s.TLS(c.TLS)
 	if err != nil {
 		return nil, err
@@ -75,6 +77,7 @@ func (c *clusterSpec) options(s *relay.Section) ([]kgo.Opt, error) {
 	if config != nil {
 		opts = append(opts, kgo.DialTLSConfig(config))
 	}
+
 	if c.SASL == nil {
 		return opts, nil
 	}
@@ -83,6 +86,7 @@ func (c *clusterSpec) options(s *relay.Section) ([]kgo.Opt, error) {
 	if user == "" || password == "" {
 		return nil, s.Errorf("sasl", "set both username and password")
 	}
+
 	switch strings.ToLower(c.SASL.Mechanism) {
 	case "plain":
 		return append(opts, kgo.SASL(plain.Auth{User: user, Pass: password}.AsMechanism())), nil

@@ -51,6 +51,7 @@ func newSender(s *relay.Section) (relay.Sender, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	topic, err := s.Template("topic", spec.Topic)
 	if err != nil {
 		return nil, err
@@ -60,6 +61,7 @@ func newSender(s *relay.Section) (relay.Sender, error) {
 			return nil, s.Errorf("topic", "%q %w", name, err)
 		}
 	}
+
 	// The client enables Kafka's idempotent producer by default, so its own retries do not
 	// duplicate records.
 	opts = append(opts,
@@ -73,6 +75,7 @@ func newSender(s *relay.Section) (relay.Sender, error) {
 		// timeout.
 		kgo.UnknownTopicRetries(1),
 	)
+
 	return &sender{
 		topic:   topic,
 		batched: producer{opts: opts},

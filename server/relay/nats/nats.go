@@ -50,6 +50,7 @@ func (e *endpoint) init(s *relay.Section) error {
 			return s.Errorf("url", "must not contain credentials; use the options username and password, token, or credentials")
 		}
 	}
+
 	if (e.Username == "") != (e.Password.Value() == "") {
 		return s.Errorf("", "set both username and password, or neither")
 	}
@@ -70,6 +71,7 @@ func (e *endpoint) init(s *relay.Section) error {
 	if len(e.options) > 1 {
 		return s.Errorf("", "set only one of username, token and credentials")
 	}
+
 	config, err := s.TLS(e.TLS)
 	if config != nil {
 		e.options = append(e.options, nats.Secure(config))

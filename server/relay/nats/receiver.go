@@ -75,6 +75,7 @@ func (r *receiver) Consume(ctx context.Context, s *relay.Source) error {
 			fail(err)
 		}
 	}
+
 	conn, err := r.Endpoint.connect(dial, onError, func() { fail(nats.ErrConnectionClosed) })
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
@@ -82,10 +83,12 @@ func (r *receiver) Consume(ctx context.Context, s *relay.Source) error {
 	defer conn.Close()
 	// The flush makes the server read the last acknowledgements before the socket is closed.
 	defer conn.FlushTimeout(link.Grace) //nolint:errcheck // the server redelivers what was not acknowledged
+
 	js, err := jetstream.New(conn)
 	if err != nil {
 		return err
 	}
+
 	consumer, err := r.open(ctx, js)
 	if err == nil {
 		info := *consumer.CachedInfo()
@@ -113,6 +116,7 @@ func (r *receiver) open(ctx context.Context, js jetstream.JetStream) (jetstream.
 	} else if err != nil {
 		return nil, err
 	}
+
 	existing := consumer.CachedInfo().Config
 	want := existing
 	want.MaxAckPending = cmp.Or(r.MaxAckPending, want.MaxAckPending)
@@ -151,15 +155,18 @@ func consume(ctx context.Context, fail context.CancelCauseFunc, consumer jetstre
 	if err != nil {
 		return err
 	}
+
 	defer func() {
 		held.release(subscription)
 		final, cancel := context.WithTimeout(context.WithoutCancel(ctx), link.Grace/2)
 		defer cancel()
 		w.reportRemoved(final, held.oldest())
 	}()
+
 	s.Connected()
 	go w.watchHeld(ctx, held)
 	go held.keepInProgress(ctx, slices.Min(append([]time.Duration{config.AckWait}, config.BackOff...)))
+
 	for {
 		select {
 		case <-held.arrived:
@@ -178,6 +185,7 @@ func storeHeld(ctx context.Context, held *unacked, s *relay.Source, w *watcher) 
 	if len(batch) == 0 {
 		return nil
 	}
+
 	events := make([]relay.Event, len(batch))
 	stored := storedBatch{messages: make([]*jetstream.MsgMetadata, len(batch))}
 	for i, m := range batch {
@@ -189,6 +197,7 @@ func storeHeld(ctx context.Context, held *unacked, s *relay.Source, w *watcher) 
 	if err := s.Store(ctx, events); err != nil {
 		return err
 	}
+
 	arrived := held.list()
 	held.remove(len(batch))
 	for _, m := range batch {
@@ -196,12 +205,14 @@ func storeHeld(ctx context.Context, held *unacked, s *relay.Source, w *watcher) 
 			return err
 		}
 	}
+
 	// NATS exceeds the limit only after it has removed a pending message, and may have passed over
 	// others by then. Later arrivals therefore do not show that the consumer has kept up.
 	stored.full = len(arrived) >= held.maxPending
 	if stored.newest, err = arrived[min(len(arrived), held.maxPending)-1].Metadata(); err != nil {
 		return err
 	}
+
 	// The check's round trip overlaps that of the acknowledgement and the next delivery.
 	w.checkBatch(ctx, stored)
 	return nil

@@ -109,6 +109,7 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	if len(d.Body) == 0 && d.Headers["Status"] != "" {
 		return &relay.SendError{Err: errors.New(`a message without a body cannot have the header "Status"`), DeadCode: relay.CodeInvalidHeader}
 	}
+
 	m := &nats.Msg{Subject: subject, Data: d.Body, Header: make(nats.Header, len(d.Headers)+2)}
 	for name := range d.Headers {
 		m.Header[name] = d.Values(name)
@@ -120,10 +121,12 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	if d.ContentEncoding != "" {
 		m.Header.Set("Content-Encoding", d.ContentEncoding)
 	}
+
 	return s.shared.Do(ctx, func(c *connection) error {
 		if s.Core {
 			return classify(s.Subject, c.publishCore(ctx, m))
 		}
+
 		err := c.watched(ctx, m, func(ctx context.Context) error {
 			_, err := c.js.PublishMsg(ctx, m)
 			return err

@@ -94,6 +94,7 @@ func (w *watcher) follow(ctx context.Context, r reading, read func(context.Conte
 		if err != nil {
 			continue // the subscription notices a lasting failure
 		}
+
 		now := next.progress(w.source.Now())
 		if !next.readsEverySequence() && (next.overtaken(last, now) || next.backlogVanished(r)) {
 			w.suspect(ctx)
@@ -101,6 +102,7 @@ func (w *watcher) follow(ctx context.Context, r reading, read func(context.Conte
 		w.checksBatches.Store(next.discardsUntraced())
 		r = next
 		last = now
+
 		if now.checked == shared.checked && now.deleted == shared.deleted && now.lead == shared.lead {
 			continue
 		}
@@ -115,6 +117,7 @@ func (w *watcher) follow(ctx context.Context, r reading, read func(context.Conte
 	if r, err = read(final); err != nil {
 		return
 	}
+
 	now := r.progress(w.source.Now())
 	if r.skipped(shared, now) == 0 && !r.overtaken(last, now) { // or else leave the report to the next start
 		_, _ = w.share(final, r, now)

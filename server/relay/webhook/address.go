@@ -53,9 +53,11 @@ func parseTarget(s *relay.Section, option relay.TextOrSecret) (t target, err err
 		t.secrets = append(slices.DeleteFunc(parts, func(p string) bool { return len(p) < minURLSecret }), t.constant.Hostname())
 		return t, nil
 	}
+
 	if t.template, err = s.Template("url", option.Text); err != nil {
 		return t, err
 	}
+
 	prefix, constant := t.template.Prefix()
 	if !constant {
 		_, rest, _ := strings.Cut(prefix, "://")
@@ -65,6 +67,7 @@ func parseTarget(s *relay.Section, option relay.TextOrSecret) (t target, err err
 		}
 		prefix = prefix[:len(prefix)-len(rest)+end]
 	}
+
 	u, err := parseURL(prefix)
 	if err != nil {
 		return t, s.Errorf("url", "%w", err)

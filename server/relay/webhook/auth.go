@@ -60,6 +60,7 @@ func (s *sender) configureAuth(section *relay.Section, a *authSpec) (err error) 
 			methods++
 		}
 	}
+
 	s.authHeader = "Authorization"
 	switch {
 	case methods != 1:
@@ -83,9 +84,11 @@ func (s *sender) configureAuth(section *relay.Section, a *authSpec) (err error) 
 		s.secrets = append(s.secrets, a.OAuth2.ClientSecret.Value())
 		return err
 	}
+
 	if !httpguts.ValidHeaderFieldValue(s.authValue) {
 		return section.Errorf("auth", "the secret contains a line break or another control character")
 	}
+
 	// Redact the credential both with and without its scheme, such as "Bearer", because a peer may
 	// echo either form in an error response.
 	s.secrets = append(s.secrets, s.authValue, s.authValue[strings.LastIndexByte(s.authValue, ' ')+1:])

@@ -73,6 +73,7 @@ func svixScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 	for i, secret := range v.Secrets {
 		keys[i], _ = base64.StdEncoding.DecodeString(strings.TrimPrefix(secret.Value(), "whsec_")) // standardKeys has checked it
 	}
+
 	get := func(header func(string) string, name string) string {
 		return cmp.Or(header("svix-"+name), header("webhook-"+name))
 	}
@@ -82,6 +83,7 @@ func svixScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 				return fmt.Errorf("the request has no svix-%s or webhook-%[1]s header; check verify.scheme", name)
 			}
 		}
+
 		var signatures [][]byte
 		for item := range strings.FieldsSeq(get(r.Header.Get, "signature")) {
 			text, ok := strings.CutPrefix(item, "v1,")
@@ -89,12 +91,14 @@ func svixScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 				signatures = append(signatures, signature)
 			}
 		}
+
 		timestamp := get(r.Header.Get, "timestamp")
 		if err := checkSignatures(keys, sha256.New, signatures, get(r.Header.Get, "id")+"."+timestamp+".", body); err != nil {
 			return err
 		}
 		return checkTimestamp(timestamp)
 	})
+
 	sc.otherHeader = "Svix-Signature"
 	sc.identify = func(c content) (id, topic string) {
 		// Svix leaves the body to the sending application. These are the usual names of the type.
@@ -143,6 +147,7 @@ func twilioScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 	if v.URL != "" && (err != nil || public.Host == "" || public.User != nil || (public.Scheme != "https" && public.Scheme != "http")) {
 		return scheme{}, s.Errorf("verify.url", "use the URL that Twilio calls, without credentials, such as https://example.com/hooks/sms")
 	}
+
 	const header = "X-Twilio-Signature"
 	keys := keysOf(v.Secrets)
 	verify := func(r *http.Request, body []byte) error {
@@ -150,14 +155,17 @@ func twilioScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 		if err != nil || len(signature) == 0 {
 			return malformed(header)
 		}
+
 		algorithm := sha1.New
 		if len(signature) == sha256.Size { // made with a shared key instead of the auth token
 			algorithm = sha256.New
 		}
+
 		fields, err := twilioFields(r.URL.Query().Get("bodySHA256"), body)
 		if err != nil {
 			return err
 		}
+
 		for _, address := range twilioURLs(public, r) {
 			if checkSignatures(keys, algorithm, [][]byte{signature}, address, bytes.NewReader(fields)) == nil {
 				return nil
@@ -165,6 +173,7 @@ func twilioScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 		}
 		return fmt.Errorf("%w, and that verify.url is the URL that Twilio calls if a proxy changes its host, port or path", errMismatch)
 	}
+
 	return scheme{header: header, signsBody: true, verify: verify, sendsOnce: true, identify: identifyTwilio, acknowledge: func(w http.ResponseWriter) {
 		w.Header().Set("Content-Type", "text/xml")
 		_, _ = io.WriteString(w, `<?xml version="1.0" encoding="UTF-8"?><Response/>`) // TwiML that does nothing
@@ -210,6 +219,7 @@ func twilioURLs(public *url.URL, r *http.Request) (all []string) {
 		target.Path = public.Path
 		target.RawPath = public.RawPath
 	}
+
 	for _, protocol := range protocols {
 		var defaultPort string
 		switch protocol {
@@ -218,6 +228,7 @@ func twilioURLs(public *url.URL, r *http.Request) (all []string) {
 		case "http":
 			defaultPort = ":80"
 		}
+
 		for _, host := range hosts {
 			if host == "" || !httpguts.ValidHostHeader(host) {
 				continue

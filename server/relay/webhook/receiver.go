@@ -97,16 +97,19 @@ func (r *receiver) ServeWebhook(w http.ResponseWriter, req *http.Request, s *rel
 	default:
 		s.ReportRefused(req.Context(), resp.Reason, errors.New(resp.Message))
 	}
+
 	if resp.code < http.StatusMultipleChoices && r.scheme.acknowledge != nil {
 		r.scheme.acknowledge(w)
 		return
 	}
+
 	if r.always200 && resp.code == http.StatusAccepted {
 		resp.code = http.StatusOK
 	}
 	if resp.retryAfter > 0 {
 		w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(resp.retryAfter.Seconds()))))
 	}
+
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(resp.code)
 	_ = json.NewEncoder(w).Encode(resp) // if the write fails, the sender retries
@@ -123,11 +126,13 @@ func (r *receiver) admit(req *http.Request, limit int64) ([]byte, response) {
 		resp.unverified = err
 		return resp
 	}
+
 	if !r.scheme.signsBody {
 		if err := r.scheme.verify(req, nil); err != nil {
 			return nil, unauthenticated(err)
 		}
 	}
+
 	if req.ContentLength > limit {
 		return nil, r.tooLarge(req, req.Body, limit)
 	}
@@ -143,11 +148,13 @@ func (r *receiver) admit(req *http.Request, limit int64) ([]byte, response) {
 	if int64(len(body)) > limit {
 		return nil, r.tooLarge(req, io.MultiReader(bytes.NewReader(body), req.Body), limit)
 	}
+
 	if r.scheme.signsBody {
 		if err := r.scheme.verify(req, body); err != nil {
 			return body, unauthenticated(err)
 		}
 	}
+
 	if r.limiter != nil && !r.limiter.Allow() {
 		interval := time.Duration(float64(time.Second) / float64(r.limiter.Limit()))
 		return nil, rejected(http.StatusTooManyRequests, "rate_limited", "the source's rate limit is exceeded; retry later", interval)

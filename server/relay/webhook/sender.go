@@ -89,10 +89,12 @@ func newSender(section *relay.Section) (relay.Sender, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &sender{method: spec.Method, deadOn: spec.DeadOn, quoteResponse: spec.QuoteResponse, now: time.Now} //nolint:forbidigo // compared only with the peer's clock
 	if s.target, err = parseTarget(section, spec.URL); err != nil {
 		return nil, err
 	}
+
 	// net/http would resend a GET by itself.
 	if !slices.Contains([]string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}, s.method) {
 		return nil, section.Errorf("method", "is %q; use POST, PUT, PATCH or DELETE", s.method)
@@ -102,12 +104,14 @@ func newSender(section *relay.Section) (relay.Sender, error) {
 			return nil, section.Errorf(fmt.Sprintf("dead-on[%d]", i), "is %d; use a status code from 300 to 599", status)
 		}
 	}
+
 	if s.keys, err = standardKeys(section, "sign", spec.Sign); err != nil {
 		return nil, err
 	}
 	for _, secret := range spec.Sign {
 		s.secrets = append(s.secrets, strings.TrimPrefix(secret.Value(), "whsec_"))
 	}
+
 	if err := s.configureTransport(section, &spec); err != nil {
 		return nil, err
 	}
@@ -124,6 +128,7 @@ func (s *sender) configureTransport(section *relay.Section, spec *senderSpec) (e
 			return section.Errorf(fmt.Sprintf("allow-networks[%d]", i), "is %q; use a network such as 10.0.0.0/8 or 127.0.0.1/32", text)
 		}
 	}
+
 	// Use only HTTP/1.1. Over HTTP/2, net/http resends a request after some stream resets, although
 	// the peer may already be processing that request.
 	var protocols http.Protocols
@@ -138,6 +143,7 @@ func (s *sender) configureTransport(section *relay.Section, spec *senderSpec) (e
 	if s.transport.TLSClientConfig, err = section.TLS(spec.TLS); err != nil || spec.Proxy == "" {
 		return err
 	}
+
 	proxy, err := url.Parse(spec.Proxy)
 	switch {
 	case err != nil || proxy.Hostname() == "" || !slices.Contains([]string{"http", "https", "socks5"}, proxy.Scheme):
@@ -145,6 +151,7 @@ func (s *sender) configureTransport(section *relay.Section, spec *senderSpec) (e
 	case len(allowed) > 0:
 		return section.Errorf("allow-networks", "has no effect with a proxy, which resolves the names; restrict the addresses in the proxy")
 	}
+
 	if password, ok := proxy.User.Password(); ok {
 		s.secrets = append(s.secrets, password, basicCredential(proxy.User.Username(), password))
 	}
@@ -212,6 +219,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 		GotConn:              func(httptrace.GotConnInfo) { connecting.Store(false) },
 		GotFirstResponseByte: func() { responded.Store(true) },
 	})
+
 	req, err := http.NewRequestWithContext(ctx, s.method, "", bytes.NewReader(d.Body))
 	if err != nil {
 		return err
@@ -221,6 +229,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 	if req.Header, err = s.header(d, credential); err != nil {
 		return err
 	}
+
 	resp, err := s.transport.RoundTrip(req)
 	if err != nil {
 		// The error can quote a malformed response from the peer.
@@ -234,6 +243,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 		return err
 	}
 	defer func() { _ = resp.Body.Close() }()
+
 	// The status alone decides the result. Reading the body lets the transport reuse the connection.
 	status := resp.StatusCode
 	limited := io.LimitReader(resp.Body, maxResponseBytes)
@@ -242,6 +252,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 		_, _ = io.Copy(io.Discard, limited)
 		return nil
 	}
+
 	body, _ := io.ReadAll(limited)
 	text := strings.TrimSpace(fmt.Sprintf("HTTP %d %s", status, http.StatusText(status)))
 	if status/100 == 3 {
@@ -251,6 +262,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 	if excerpt := strings.TrimSpace(s.redact(string(body), u, tokens)); s.quoteResponse && excerpt != "" {
 		text += fmt.Sprintf(": %.*s", maxExcerpt, excerpt)
 	}
+
 	failure := &relay.SendError{Err: errors.New(text)}
 	switch {
 	case slices.Contains(s.deadOn, status):
@@ -275,6 +287,7 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 			h.Add(name, value)
 		}
 	}
+
 	if d.ContentType != "" {
 		h.Set("Content-Type", d.ContentType)
 	}
@@ -285,6 +298,7 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 	if s.authHeader != "" {
 		h.Set(s.authHeader, credential)
 	}
+
 	// If a connection breaks, net/http automatically resends a POST that has one of the headers
 	// below. The resent request could succeed while the peer is still handling the original, and the
 	// next message with the same ordering key would then overlap with the original. To prevent
@@ -296,9 +310,11 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 			h[strings.ToLower(name)] = values
 		}
 	}
+
 	if len(s.keys) == 0 {
 		return h, nil
 	}
+
 	now := s.now()
 	signatures := make([]string, len(s.keys))
 	for i, key := range s.keys {
@@ -307,6 +323,7 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 			return nil, fmt.Errorf("sign the request: %w", err)
 		}
 	}
+
 	h.Set("Webhook-Id", d.ID) // these three headers follow Standard Webhooks
 	h.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
 	h.Set("Webhook-Signature", strings.Join(signatures, " "))

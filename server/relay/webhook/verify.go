@@ -95,6 +95,7 @@ func parseScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 	case "hmac":
 		build = hmacScheme
 	}
+
 	switch {
 	case build == nil && !slices.Contains([]string{"bearer", "api-key", "none"}, v.Scheme):
 		return scheme{}, s.Errorf("verify.scheme", "is %q; use github, stripe, svix, standard-webhooks, slack, twilio, hmac, bearer, api-key or none", v.Scheme)
@@ -196,6 +197,7 @@ func hmacScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 	case !httpguts.ValidHeaderFieldName(timestampHeader):
 		return scheme{}, s.Errorf("verify.timestamp-header", "is %q; use the name of a header, such as X-Timestamp", timestampHeader)
 	}
+
 	keys := keysOf(v.Secrets)
 	return streamScheme(v.Header, func(r *http.Request, body io.Reader) error {
 		var signatures [][]byte
@@ -211,6 +213,7 @@ func hmacScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 		case timed && timestamp == "":
 			return malformed(timestampHeader)
 		}
+
 		err := checkSignatures(keys, algorithm, signatures, strings.ReplaceAll(signed, "{timestamp}", timestamp), body)
 		if err != nil || !timed {
 			return err

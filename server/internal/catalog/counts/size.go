@@ -59,6 +59,7 @@ func (c *Cache) prompt(ctx context.Context, queueID int64) (n count, found bool,
 	if n.ended.IsZero() {
 		return n, false, nil
 	}
+
 	large := n.rows() >= storage.DefaultCountLimit
 	ttl := sizeTTL
 	if large {
@@ -68,6 +69,7 @@ func (c *Cache) prompt(ctx context.Context, queueID int64) (n count, found bool,
 	if age < ttl {
 		return n, true, nil
 	}
+
 	done := c.refresh(ctx, queueID, storage.CountOptions{})
 	if large && age < 2*ttl {
 		return n, true, nil

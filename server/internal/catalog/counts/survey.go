@@ -211,18 +211,21 @@ func (c *Cache) runSurvey(ctx context.Context, full bool) (cost, idleCost time.D
 			err = c.cfg.Recovered(p)
 		}
 	}()
+
 	began := c.cfg.Now()
 	err = c.list(ctx)
 	cost = min(c.cfg.Now().Sub(began), maxCost)
 	if err != nil {
 		return cost, 0, err
 	}
+
 	// In this order, a queue whose count ends a survey is the last of the next one.
 	queues, _ := c.Queues()
 	if !full {
 		queues = slices.DeleteFunc(queues, func(q Queue) bool { return !q.failed && c.idle(q.ID, &q.Stats) })
 	}
 	slices.SortFunc(queues, func(a, b Queue) int { return a.tried.Compare(b.tried) })
+
 	for i := range queues {
 		n, countErr := c.count(ctx, queues[i].ID, storage.CountOptions{})
 		took := min(n.ended.Sub(n.began), maxCost)
@@ -231,6 +234,7 @@ func (c *Cache) runSurvey(ctx context.Context, full bool) (cost, idleCost time.D
 		} else {
 			cost += took
 		}
+
 		if errors.Is(countErr, storage.ErrUnavailable) || ctx.Err() != nil {
 			return cost, idleCost, countErr // do not send thousands of statements to a database that is down
 		}
@@ -238,6 +242,7 @@ func (c *Cache) runSurvey(ctx context.Context, full bool) (cost, idleCost time.D
 			err = cmp.Or(err, countErr)
 		}
 	}
+
 	if c.Surveyed != nil {
 		queues, _ = c.Queues()
 		c.Surveyed(ctx, queues)

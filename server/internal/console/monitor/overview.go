@@ -72,6 +72,7 @@ func (m *Monitor) Overview(ctx context.Context, c access.Caller, r OverviewReque
 	if r.Size <= 0 || r.Size > maxOverviewPage {
 		r.Size = maxOverviewPage
 	}
+
 	rankings, err := m.ranking.Recent(ctx, struct{}{})
 	if err != nil {
 		return out, err
@@ -80,6 +81,7 @@ func (m *Monitor) Overview(ctx context.Context, c access.Caller, r OverviewReque
 	if err != nil {
 		return out, err
 	}
+
 	var page []*diagnosis.DiagnosedQueue
 	for _, q := range candidates {
 		if !strings.Contains(q.Name, r.Search) || (r.Only != nil && !r.Only[q.Name]) || !permitted(q.Name) {
@@ -92,6 +94,7 @@ func (m *Monitor) Overview(ctx context.Context, c access.Caller, r OverviewReque
 		}
 		out.Total++
 	}
+
 	if out.Queues, err = m.summarizePage(ctx, page); err != nil {
 		return out, err
 	}
@@ -102,12 +105,14 @@ func (m *Monitor) Overview(ctx context.Context, c access.Caller, r OverviewReque
 	if r.Order == ProblemsFirst {
 		slices.SortStableFunc(out.Queues, func(a, b QueueSummary) int { return trueFirst(a.HasProblem(), b.HasProblem()) })
 	}
+
 	out.Refused = map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(rankings[0].refused)) {
 		if strings.Contains(name, r.Search) && permitted(name) && len(out.Refused) < maxOverviewPage {
 			out.Refused[name] = rankings[0].refused[name]
 		}
 	}
+
 	out.Loading = rankings[0].byName == nil
 	info, err := m.admin.Info(ctx, m.self)
 	out.Now = info.Now

@@ -97,6 +97,7 @@ func (g *Gate) Do(ctx context.Context, op storeop.Op, call func() error) error {
 	if op.Has(storeop.Ungated) || (g.singleWriter && op.Has(storeop.SharesCommit)) {
 		return call()
 	}
+
 	u := From(ctx)
 	owner := u.Owner()
 	background := u.Class == 0

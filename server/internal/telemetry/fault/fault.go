@@ -130,11 +130,13 @@ func NewTable(store storage.Records, replica string, now func() time.Time) *Tabl
 func (t *Table) Raise(f Fault) {
 	f.Description = fmt.Sprintf("%.1000s", f.Description)
 	f.Detail = fmt.Sprintf("%.1000s", f.Detail)
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.raised[f.Cause] == nil {
 		t.raised[f.Cause] = map[string]*episode{}
 	}
+
 	now := t.now()
 	e := t.raised[f.Cause][f.Subject]
 	if e == nil {
@@ -155,6 +157,7 @@ func (t *Table) Raise(f Fault) {
 	} else if e.reportable(now) {
 		f.Grace = 0
 	}
+
 	e.Fault = f
 	e.raised = now
 	e.Until = time.Time{}
@@ -304,6 +307,7 @@ func (t *Table) With(remote []Record) []Report {
 				f.Ended += r.Now.Sub(e.Until)
 				f.Current = f.Ended < 0
 			}
+
 			k := key{f.Cause, f.Subject, f.Queue, f.Current}
 			if f.Current {
 				f.Ended = 0
@@ -325,6 +329,7 @@ func (t *Table) With(remote []Record) []Report {
 			}
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(merged), func(a, b Report) int {
 		return cmp.Or(cmp.Compare(a.Ended, b.Ended), cmp.Compare(a.Cause, b.Cause), cmp.Compare(a.Subject, b.Subject))
 	})

@@ -130,6 +130,7 @@ func (l *Log) Recent(ctx context.Context) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	oneOfEachShard := make([]int64, shards)
 	for i := range oneOfEachShard {
 		oneOfEachShard[i] = int64(i)
@@ -139,6 +140,7 @@ func (l *Log) Recent(ctx context.Context) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	previous := cmp.Or(l.recent.Load(), s).records
 	changed := slices.DeleteFunc(names, func(name string) bool {
 		same := previous[name].version == versions[name]
@@ -150,6 +152,7 @@ func (l *Log) Recent(ctx context.Context) (*Snapshot, error) {
 	if err := l.get(ctx, s.ring, changed, s.records); err != nil {
 		return nil, err
 	}
+
 	s.active = map[int64]bool{}
 	add := func(queues map[int64]Point) {
 		for id := range queues {
@@ -162,6 +165,7 @@ func (l *Log) Recent(ctx context.Context) (*Snapshot, error) {
 	for _, b := range s.unwritten {
 		add(b.queues)
 	}
+
 	l.recent.Store(s)
 	return s, nil
 }
