@@ -70,8 +70,8 @@ func (c *session) settle(
 		case it.Action < storage.ActionComplete || it.Action > storage.ActionRelease:
 			return rollback, fmt.Errorf("unknown settlement action %d", it.Action)
 		case !f.leaseEnd.After(now):
-			// The lease has expired and this transaction has locked the row, so no concurrent
-			// renewal can extend it. The claim is lost.
+			// Fence: the lease has expired and this transaction has locked the row, so no
+			// concurrent renewal can extend it. The claim is lost.
 			out.Items[f.item] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 		default:
 			settled[it.Ref.Position] = true

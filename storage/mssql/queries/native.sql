@@ -72,6 +72,7 @@ WHERE q.queue_id = @queue_id;
 -- locked them with claim_lock or claim_due. Apart from sweep_time, the only indexed column that
 -- changes is the stage of a delayed message. The clock is read once, so that a lease ends exactly
 -- its length after the claim time.
+-- Fence: the new token keeps every earlier claim on the message from passing the token check.
 DECLARE @claim_time datetime2(6) = {{now}};
 UPDATE m
 SET state = {{state.processing}}, stage = {{stage.ready}}, token = j.token,

@@ -55,6 +55,7 @@ WHERE q.queue_id = :queue_id
 -- only indexed one that changes is the stage of a delayed message. The clock is read once, so that a
 -- lease ends exactly its length after the claim time. max_attempts is assigned first, to read
 -- the old attempt.
+-- Fence: the new token keeps every earlier claim on the message from passing the token check.
 UPDATE (SELECT {{now}} AS now) AS clock
 STRAIGHT_JOIN JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', token CHAR(32) PATH '$[1]', lease_us BIGINT PATH '$[2]',
     worker_id VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[3]', queue_limit INT PATH '$[4]')) AS j

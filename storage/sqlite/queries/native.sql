@@ -44,6 +44,7 @@ WHERE q.queue_id = :queue_id
 -- selected them with claim_lock or claim_due in the same transaction. An UPDATE reads the clock
 -- once, so a lease ends exactly its length after the claim time. The statement leaves stage
 -- alone, because SQLite rewrites the index entries of every assigned column, even an unchanged one.
+-- Fence: the new token keeps every earlier claim on the message from passing the token check.
 UPDATE message AS m NOT INDEXED
 SET state = {{state.processing}}, token = {{as_token "j.token"}}, lease_end = {{now}} + j.lease_us,
     lease_us = j.lease_us, claim_time = {{now}}, worker_id = j.worker_id, attempt = m.attempt + 1,
