@@ -201,6 +201,7 @@ func writeMark(ctx context.Context, db *mongo.Database, claim clienttx.DetachedC
 	}
 	queue := int64(binary.BigEndian.Uint64(id) >> 8)
 	position := int64(binary.BigEndian.Uint64(id[7:]))
+
 	mark["state"] = stateSettling
 	mark["task"] = "finish"
 	var m marked
@@ -218,6 +219,7 @@ func writeMark(ctx context.Context, db *mongo.Database, claim clienttx.DetachedC
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return queuebox.Settled{}, fmt.Errorf("mongotx: %w: %q; check that the server uses the database %q", queuebox.ErrQueueNotFound, claim.Queue(), db.Name())
 	}
+
 	// Fence: the lease must end after the time of the write. If no message matched, both times are
 	// zero, so the claim is lost too.
 	if err == nil && !m.LeaseEnd.After(m.Mark.Time) {
