@@ -341,8 +341,8 @@ func (s keyDriver) sweepBatches(ctx context.Context, limit int, out *storage.Swe
 	res, err := s.examineBatches(ctx, core.SortKeys(keys))
 	out.Ready = core.Union(out.Ready, res.Ready...)
 	out.NextWake = core.Earlier(out.NextWake, res.NextWake)
-	fullPage := len(keys) == limit && res.Locked > 0
-	out.More = out.More || res.More || fullPage
+	fullPage := len(keys) == limit
+	out.More = out.More || res.More || (fullPage && res.Locked > 0)
 	if err != nil {
 		return &storage.StepError{Step: "batches", Err: err}
 	}

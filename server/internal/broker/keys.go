@@ -73,8 +73,8 @@ func inherit(ms []storage.NewMessage, parent lease.Membership) []storage.NewMess
 
 		// A callback that joined the batch for which it waits would never run. A debounced message stands
 		// for the work of other producers too, which the batch must neither count nor cancel.
-		mayInheritBatch := m.Batch.Key == "" && !m.LeaveBatch && !m.ReplacePending
-		if parent.Batch.Key != "" && mayInheritBatch && !api.WaitsFor(m, parent.Batch) {
+		acceptsBatch := m.Batch.Key == "" && !m.LeaveBatch && !m.ReplacePending
+		if parent.Batch.Key != "" && acceptsBatch && !api.WaitsFor(m, parent.Batch) {
 			m.Batch = parent.Batch
 			m.BatchInherited = true
 			m.WireBytes += int64(len(m.Batch.Queue) + len(m.Batch.Key))

@@ -557,8 +557,8 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 	if s.expectsMessage && !s.retried {
 		q.retryBackoff = 0
 	}
-	messageExpected := s.expectsMessage || s.retried || overdue || res.More
-	if delivered == 0 && messageExpected {
+	mayHaveMissed := s.expectsMessage || s.retried || overdue || res.More
+	if delivered == 0 && mayHaveMissed {
 		q.retryBackoff = min(max(2*q.retryBackoff, minBackoff), maxBackoff)
 		if q.retryBackoff < maxBackoff {
 			q.retryAt = now.Add(q.retryBackoff)

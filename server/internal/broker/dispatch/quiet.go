@@ -71,10 +71,10 @@ func (q *queue) polled(res storage.QuietQueue, began time.Time) {
 	// Compare with q.nextReady, because a local enqueue sets q.due without a scan, possibly to a
 	// later time than res.NextReady.
 	hasTimer := !q.due.IsZero() && !q.nextReady.IsZero()
-	timerSet := res.NextReady.IsZero() || (hasTimer && !res.NextReady.Before(q.nextReady))
+	timerSuffices := res.NextReady.IsZero() || (hasTimer && !res.NextReady.Before(q.nextReady))
 	switch {
 	case !q.running || !q.empty:
-	case res.ID == q.info.ID && timerSet:
+	case res.ID == q.info.ID && timerSuffices:
 		// Nothing is hidden behind the cursors, so they stay valid without a ready probe (W7).
 		q.watched = true
 		q.lastScanEnd = q.d.cfg.Now()
