@@ -50,7 +50,6 @@ func (c *Client) settleUnary(ctx context.Context, st *settlement) settleResult {
 			AvailableTime:  timeOf(resp.GetAvailableTime()),
 		}
 	}
-
 	if err != nil {
 		return settleResult{err: fromRPC(st.op, err).orTooLarge(st.item), sent: true}
 	}

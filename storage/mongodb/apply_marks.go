@@ -66,7 +66,6 @@ func (s *Store) finishMessages(ctx context.Context, found []*message, res *stora
 			}
 			return err
 		})
-
 		if errors.Is(err, storage.ErrQueueNotFound) {
 			finished = nil
 			var discarded bool

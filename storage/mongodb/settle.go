@@ -73,7 +73,6 @@ func (d claimDriver) fenced(
 			}
 			return nil
 		})
-
 		switch {
 		case failure == nil:
 			ready = append(ready, last.ready...)

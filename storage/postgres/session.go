@@ -219,7 +219,6 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 		}
 		return core.Final
 	})
-
 	if code(err) != "" {
 		s.schemaMonitor.Reset()
 	}

@@ -144,7 +144,6 @@ func (c *steadyCmd) watch(ctx context.Context, s *session, r *running, spec driv
 		}
 		return nil
 	})
-
 	if errors.Is(err, finished) {
 		return nil
 	}

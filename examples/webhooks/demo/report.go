@@ -58,9 +58,9 @@ func (d *demo) printMessages(ctx context.Context) error {
 
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "DELIVERY\tEVENT\tREPOSITORY\tOUTCOME\tATTEMPTS\tWORKER\tLAST ERROR")
+
 	states := map[string]int{}
 	wanted := map[string]int{}
-
 	for _, name := range []string{queue, pausedQueue} {
 		all, err := d.messages(ctx, name)
 		if err != nil {

@@ -104,7 +104,6 @@ func (s *setting) parse(text string) (err error) {
 			err = errors.New("expected continue or block")
 		}
 	}
-
 	if _, ok := errors.AsType[*strconv.NumError](err); ok {
 		return api.InvalidField(api.ReasonInvalidArgument, s.Name, "is %q, which is not a valid number for this setting", text)
 	} else if err != nil {

@@ -177,7 +177,6 @@ func (s *workerService) toRenewResults(ctx context.Context, res broker.RenewResu
 	out := allocate[queueboxv1.RenewResult](len(res.Items))
 	now := toTime(res.Now)
 	failures := itemErrors{mapper: s.errors}
-
 	for i, r := range out {
 		item := &res.Items[i]
 		r.MessageId = item.Claim.MessageID
@@ -195,7 +194,6 @@ func (s *workerService) toSettleResults(ctx context.Context, items []broker.Sett
 	out := allocate[queueboxv1.SettleResult](len(items))
 	failures := itemErrors{mapper: s.errors}
 	var times timeCache
-
 	for i, r := range out {
 		item := &items[i]
 		r.MessageId = item.Claim.MessageID

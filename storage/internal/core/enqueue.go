@@ -70,7 +70,6 @@ type EnqueuePlan struct {
 func PlanEnqueue(messages []storage.NewMessage, owner func(i int, k Key) KeyOwner) EnqueuePlan {
 	p := EnqueuePlan{Items: make([]storage.Enqueued, len(messages)), New: make([]int, 0, len(messages)), duplicates: map[int][]int{}}
 	taken := make(map[Key]int)
-
 	for i := range messages {
 		m := &messages[i]
 		k := Key{m.QueueID, m.IdempotencyKey}

@@ -37,8 +37,8 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 
 	names := core.OrderingKeys(p.Messages)
 	fresh := batch{messages: p.Messages, encoded: column.EncodeAll(p.Messages), noWait: p.LockWait > 0 || len(names) > 0}
-	var b batch
 
+	var b batch
 	enqueue := func(policy lockPolicy) error {
 		if s.db != nil && fresh.isSingleInsert() { // only a pool has round trips to save
 			done, err := s.enqueueDirectly(ctx, &b, fresh)

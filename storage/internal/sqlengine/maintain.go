@@ -47,7 +47,6 @@ func (s *Store) Maintain(ctx context.Context) error {
 		if err == nil && len(inactive) > 0 {
 			err = s.removeCalls(ctx, inactive)
 		}
-
 		if err != nil {
 			return false, err
 		}

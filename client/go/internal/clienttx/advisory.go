@@ -245,7 +245,6 @@ func watch(ctx context.Context, ping, handler func(context.Context) error) (err 
 			release()
 		}
 	})
-
 	defer func() {
 		stop()
 		pings.Wait()
@@ -253,6 +252,7 @@ func watch(ctx context.Context, ping, handler func(context.Context) error) (err 
 			err = lost
 		}
 	}()
+
 	return handler(ctx)
 }
 

@@ -94,7 +94,8 @@ type queue struct {
 	seq     uint64 // sequence number of the newest waiter
 	running bool
 
-	// unscannedOnly restricts the requested scan to waiters that have not had one yet.
+	// scanWanted requests an immediate scan. unscannedOnly restricts that scan to waiters that have
+	// not had one yet.
 	scanWanted    bool
 	cause         Cause
 	unscannedOnly bool
@@ -104,7 +105,7 @@ type queue struct {
 	empty   bool
 	stopped time.Time
 
-	// These are the timers that start a scan.
+	// The comment on queue explains these timers.
 	due      time.Time
 	retryAt  time.Time
 	pollAt   time.Time

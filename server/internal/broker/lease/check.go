@@ -59,9 +59,9 @@ func (t *Table) Listening(up bool) {
 // take precedence over the periodic poll.
 func (t *Table) Run(ctx context.Context) {
 	defer t.timer.Stop()
+
 	var remaining []storage.HeldClaim // claims that the current poll has yet to check
 	var spent time.Duration
-
 	for ctx.Err() == nil {
 		if claims := t.takeChanged(); len(claims) > 0 {
 			t.check(ctx, claims)
