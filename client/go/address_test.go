@@ -52,7 +52,7 @@ func TestDial_AsksDNSOnlyForAddresses(t *testing.T) {
 			stop()
 		}
 	}()
-	defer dns.Close()
+	defer func() { _ = dns.Close() }()
 
 	connected(t, "dns://"+dns.LocalAddr().String()+"/localhost:"+emptyServer(t))
 	require.NoError(t, asked.Err(), "the DNS server received a query")
