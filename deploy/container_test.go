@@ -92,7 +92,7 @@ func TestContainer_DockerfileCopiesOnlyTheServersSources(t *testing.T) {
 	for _, source := range matches(t, `^COPY (\S+) \S+$`, dockerfile) {
 		require.NoError(t, os.CopyFS(filepath.Join(dir, source), os.DirFS(filepath.Join(root, source))))
 	}
-	for _, name := range strings.Fields(matches(t, `^COPY (.*) \./$`, dockerfile)[0]) {
+	for name := range strings.FieldsSeq(matches(t, `^COPY (.*) \./$`, dockerfile)[0]) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(read(t, name)), 0o600))
 	}
 	shell(t, dir, "go list -deps ./cmd/queuebox-server")
