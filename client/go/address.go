@@ -26,10 +26,12 @@ func resolveAddress(target string) (string, error) {
 	} else if namesResolver(target) {
 		return target, nil
 	}
+
 	address := target[len(prefix):]
 	if host := strings.Trim(address, "[]"); !strings.Contains(host, ":") || net.ParseIP(host) != nil {
 		address = net.JoinHostPort(host, defaultPort)
 	}
+
 	host, port, splitErr := net.SplitHostPort(address)
 	_, portErr := strconv.ParseUint(port, 10, 16)
 	if splitErr != nil || portErr != nil || host == "" || strings.ContainsAny(host, " \t\r\n,/") {

@@ -58,6 +58,7 @@ func (c *Client) CancelBatch(ctx context.Context, queue, key string) (CancelledB
 	if v := checkBatch(queue, key); v != nil {
 		return CancelledBatch{}, v.err("cancel batch")
 	}
+
 	var skipped []string
 	for token := ""; ; {
 		req := &queueboxv1.CancelBatchRequest{Queue: queue, BatchKey: key, ResumeToken: token}
@@ -65,6 +66,7 @@ func (c *Client) CancelBatch(ctx context.Context, queue, key string) (CancelledB
 		if err != nil {
 			return CancelledBatch{}, err
 		}
+
 		skipped = append(skipped, resp.GetSkippedQueues()...)
 		if !resp.GetMore() {
 			slices.Sort(skipped)

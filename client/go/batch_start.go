@@ -74,9 +74,11 @@ func (c *Client) StartBatch(ctx context.Context, queue string, members []Member,
 	if v != nil {
 		return StartedBatch{}, v.err("start batch")
 	}
+
 	for i := range members {
 		c.declareInBackground(requests[i].GetQueue(), members[i].settings)
 	}
+
 	results, err := c.sendBatch(ctx, queue, requests, &callback)
 	if e, ok := compat.AsType[*Error](err); ok {
 		e.MaybeApplied = e.MaybeApplied || len(results) > 0
@@ -87,6 +89,7 @@ func (c *Client) StartBatch(ctx context.Context, queue string, members []Member,
 	if err != nil {
 		return StartedBatch{Key: key}, fmt.Errorf("%w (batch key %s)", err, key)
 	}
+
 	if len(members) == 0 {
 		return StartedBatch{Callback: results[0]}, nil
 	}
@@ -102,6 +105,7 @@ func (c *Client) sendBatch(ctx context.Context, queue string, requests []*queueb
 		if err != nil {
 			return results, err
 		}
+
 		for _, r := range responses {
 			sent, err := enqueuedOf(r, callback) // only the callback's key makes a call a repeat
 			if err != nil {

@@ -38,6 +38,7 @@ func TokenFile(path string) TokenSource {
 		if token != "" && now().Sub(readAt) < time.Second {
 			return token, nil
 		}
+
 		readAt = now()
 		data, err := os.ReadFile(path) //nolint:gosec // the application names the file
 		if text := strings.TrimSpace(string(data)); err == nil && text != "" {
@@ -83,6 +84,7 @@ func (s tlsSettings) load() (credentials.TransportCredentials, error) {
 	if s.base != nil {
 		config = s.base.Clone()
 	}
+
 	if s.caFile != "" {
 		data, err := os.ReadFile(s.caFile)
 		if err != nil {
@@ -93,6 +95,7 @@ func (s tlsSettings) load() (credentials.TransportCredentials, error) {
 			return nil, fmt.Errorf("CA file: %s contains no PEM certificate", s.caFile)
 		}
 	}
+
 	if s.certFile != "" || s.keyFile != "" {
 		pair, err := tls.LoadX509KeyPair(s.certFile, s.keyFile)
 		if err != nil {

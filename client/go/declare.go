@@ -67,12 +67,14 @@ func (c *Client) declare(ctx context.Context, queue string, s *QueueSettings, de
 	if v := checkQueue(queue); v != nil {
 		return Declared{}, v.err("declare")
 	}
+
 	optional := func(d time.Duration) *int64 {
 		if ms := milliseconds(d); ms != 0 {
 			return &ms
 		}
 		return nil
 	}
+
 	resp, err := produce(ctx, c, "declare", retryAlways, c.producer.DeclareQueue, &queueboxv1.DeclareQueueRequest{
 		Queue: queue, MaxAttempts: s.MaxAttempts, MinBackoffMs: optional(s.MinBackoff), MaxBackoffMs: optional(s.MaxBackoff),
 		Multiplier: s.Multiplier, Jitter: s.Jitter, DefaultLeaseMs: optional(s.DefaultLease), MaxInFlight: s.MaxInFlight,
@@ -130,12 +132,14 @@ func (c *Client) declareForClaim(ctx context.Context, queue string, s *QueueSett
 	if s == nil || s.equal(previous) {
 		return nil
 	}
+
 	err := c.declarePersistently(ctx, queue, s, false, func(err error) {
 		c.warnRetrying(ctx, "queue declaration failed; retrying", queue, err)
 	})
 	if err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.claimSettings[queue] = s
@@ -158,12 +162,14 @@ func (c *Client) declareInBackground(queue string, s *QueueSettings) {
 	if c == nil || s == nil {
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	previous, ok := c.declarations[queue]
 	if c.closed || slices.ContainsFunc(previous.declared, s.equal) {
 		return
 	}
+
 	if ok {
 		previous.cancel()
 	}

@@ -137,6 +137,7 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 	if len(ms) == 0 {
 		return nil, nil
 	}
+
 	requests := make([]*queueboxv1.EnqueueRequest, len(ms))
 	idempotent := true
 	for i, m := range ms {
@@ -146,10 +147,12 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 	if v := checkEnqueues("requests", requests); v != nil {
 		return nil, v.err("batch enqueue")
 	}
+
 	responses, err := c.sendEnqueues(ctx, "batch enqueue", queue, enqueuePolicy(idempotent), requests)
 	if err != nil {
 		return nil, err
 	}
+
 	out := make([]Enqueued, len(ms))
 	for i, r := range responses {
 		if out[i], err = enqueuedOf(r, &ms[i]); err != nil {

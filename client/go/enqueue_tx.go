@@ -32,12 +32,14 @@ func (q *Queue[T]) EnqueueTx(ctx context.Context, tx Tx, data T, opts ...Enqueue
 	if err != nil {
 		return Target{}, err
 	}
+
 	if q.client != nil && q.client.txRecorder != nil {
 		ctx = faketx.With(ctx, q.client.txRecorder)
 	}
 	if faketx.From(ctx) == nil { // a test must not reach a real server
 		q.client.declareInBackground(q.name, q.settings)
 	}
+
 	targets, err := EnqueueTx(ctx, tx, q.client.Tracer(), q.name, m)
 	if err != nil {
 		return Target{}, err

@@ -34,6 +34,7 @@ func (c clientAPI) LockSQL(ctx context.Context, config *WorkerConfig) (private.L
 		return private.LockSQL{}, invalid("prefetch", "is %d, but a row-lock or advisory-lock worker cannot prefetch; set it to 0",
 			config.Prefetch).err("transaction sql")
 	}
+
 	*config = config.withDefaults(c.Client)
 	resp, err := produce(ctx, c.Client, "transaction sql", retryAlways,
 		c.admin.GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: config.Queue})
@@ -44,6 +45,7 @@ func (c clientAPI) LockSQL(ctx context.Context, config *WorkerConfig) (private.L
 		return private.LockSQL{}, fmt.Errorf("queuebox: transaction sql: server uses contract version %d but this client supports version %d; use matching releases",
 			resp.GetContractVersion(), transactionContract)
 	}
+
 	text := map[string]string{}
 	for _, s := range resp.GetStatements() {
 		text[s.GetName()] = s.GetSql()

@@ -84,10 +84,12 @@ func (q *Queue[T]) encode(data T, opts []EnqueueOption) (NewMessage, *violation)
 	if err != nil {
 		return NewMessage{}, invalid("payload", "cannot be encoded: %v", err)
 	}
+
 	m := NewMessage{Payload: payload, ContentType: q.codec.ContentType()}
 	for _, o := range opts {
 		o(&m)
 	}
+
 	if q.task != "" {
 		attributes := make(map[string]string, len(m.Attributes)+1)
 		maps.Copy(attributes, m.Attributes)
@@ -148,11 +150,13 @@ func (q *Queue[T]) state(ctx context.Context, target Target) (_ MessageState, re
 	if v := checkTarget(q.name, target); v != nil {
 		return MessageState{}, nil, v.err("state")
 	}
+
 	resp, err := produce(ctx, q.client, "state", retryAlways, q.client.producer.WaitMessage,
 		&queueboxv1.WaitMessageRequest{Queue: q.name, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey})
 	if err != nil {
 		return MessageState{}, nil, err
 	}
+
 	f := finishedOf(resp)
 	return MessageState{
 		MessageID:  f.MessageID,

@@ -40,11 +40,13 @@ func (q *Queue[T]) Stats(ctx context.Context) (QueueStats, error) {
 	if v := q.checkWholeQueue(); v != nil {
 		return QueueStats{}, v.err("stats")
 	}
+
 	resp, err := produce(ctx, q.client, "stats", retryAlways, q.client.admin.GetQueueStats,
 		&queueboxv1.GetQueueStatsRequest{Queue: q.name})
 	if err != nil {
 		return QueueStats{}, err
 	}
+
 	return QueueStats{
 		Ready:        resp.GetReadyCount(),
 		Scheduled:    resp.GetScheduledCount(),

@@ -66,6 +66,7 @@ func (q *Queue[T]) accept(ctx context.Context, h *Handle) *Job[T] {
 		h.abandonAfter(ctx, err)
 		return nil
 	}
+
 	// If a decoder's panic escaped, nobody could settle this call's claims, and they would renew.
 	defer func() {
 		if v := recover(); v != nil {
@@ -75,6 +76,7 @@ func (q *Queue[T]) accept(ctx context.Context, h *Handle) *Job[T] {
 			h.abandonAfter(ctx, err)
 		}
 	}()
+
 	job, err := q.decode(h)
 	if err != nil {
 		// A decoder's error may quote the payload, so it is not logged.

@@ -112,12 +112,14 @@ func (q *Queue[T]) ListSchedules(ctx context.Context) ([]Schedule, error) {
 	if v := checkQueue(q.name); v != nil { // an empty name would select every queue
 		return nil, v.err("list schedules")
 	}
+
 	var all []Schedule
 	for req := (&queueboxv1.ListSchedulesRequest{Queue: q.name}); ; {
 		resp, err := produce(ctx, q.client, "list schedules", retryAlways, q.client.admin.ListSchedules, req)
 		if err != nil {
 			return nil, err
 		}
+
 		for _, s := range resp.GetSchedules() {
 			all = append(all, scheduleOf(s))
 		}

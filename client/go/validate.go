@@ -182,6 +182,7 @@ func (e *Error) orTooLarge(req proto.Message) *Error {
 	if e.Code() != codes.ResourceExhausted || e.Reason != "" || proto.Size(req) <= requestAllowance {
 		return e
 	}
+
 	field := "payload"
 	switch req := req.(type) {
 	case *queueboxv1.BatchEnqueueRequest:

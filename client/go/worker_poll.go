@@ -136,6 +136,7 @@ func isPermanent(err error) bool {
 	if !errors.As(err, &e) {
 		return errors.Is(err, ErrClosed)
 	}
+
 	switch e.Code() {
 	case codes.InvalidArgument:
 		return true

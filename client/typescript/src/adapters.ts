@@ -47,6 +47,7 @@ export function fromMysql2(connection: {
     connection?.execute !== undefined && !("promise" in connection),
     "a connection or a pool from mysql2/promise",
   );
+
   return {
     dialect: "mysql",
     kind: "getConnection" in connection ? "pool" : "connection",
@@ -69,6 +70,7 @@ export function fromMssql(source: {
   rollback?(): Promise<unknown>;
 }): Database {
   expect(typeof source?.request === "function", "an mssql Transaction or ConnectionPool");
+
   const run = async (sql: string, values: SqlValue[]) => {
     const request = source.request();
     values.forEach((value, i) => request.input(`p${i + 1}`, value));
@@ -95,6 +97,7 @@ export function fromKnex(trx: KnexTransaction, dialect: Dialect): Database {
     typeof trx?.raw === "function",
     "a Knex instance or a transaction from knex.transaction()",
   );
+
   return {
     dialect,
     kind: trx.isCompleted ? "transaction" : "pool",

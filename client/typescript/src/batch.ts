@@ -62,6 +62,7 @@ export function startMessages(
     if (message.options.batchKey) {
       throw v.invalid(`members[${i}].batchKey`, "and batchQueue are set by startBatch");
     }
+
     const options = {
       ...message.options,
       idempotencyKey: message.options.idempotencyKey || `batch-${prefix.slice(0, 32)}-${i}`,

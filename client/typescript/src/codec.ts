@@ -24,6 +24,7 @@ export const json: Codec<unknown> = {
       const original = this[key]; // `value` is the result of toJSON.
       if (isKind(original, "Uint8Array"))
         return Buffer.from(original as Uint8Array).toString("base64");
+
       const parent = paths.get(this);
       const path = !parent ? "$" : Array.isArray(this) ? `${parent}[${key}]` : `${parent}.${key}`;
       if (Array.isArray(value) || isKind(value, "Object")) paths.set(value, path);
@@ -35,6 +36,7 @@ export const json: Codec<unknown> = {
       }
       return value;
     }
+
     return encoder.encode(JSON.stringify(root, replace));
   },
   decode(data) {

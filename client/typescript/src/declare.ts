@@ -117,6 +117,7 @@ export class BackgroundDeclarations {
         log("warn", `cannot declare the settings of queue "${queue}": ${status.message}`);
         return;
       }
+
       const delayMs = Math.max(backoff(failures, 5000), status.retryDelayMs ?? 0);
       setTimeout(() => this.#schedule(queue, settings, failures + 1), delayMs).unref();
     }

@@ -41,6 +41,7 @@ export class Encoding<T> {
    */
   validateNow(field: string, data: Uint8Array): Promise<unknown> | undefined {
     if (!this.schema) return;
+
     let result;
     try {
       result = this.#parse(data);
@@ -48,6 +49,7 @@ export class Encoding<T> {
       throw undecodable(field, error);
     }
     if (!("then" in result)) return void valueOf(field, result);
+
     const verdict = result.then(
       (outcome) => valueOf(field, outcome),
       (error) => Promise.reject(undecodable(field, error)),

@@ -52,6 +52,7 @@ export async function execute<Data>(
   const call = async (index: number): Promise<unknown> => {
     const layer = middleware[index];
     if (layer) return await runMiddleware(layer, job, () => call(index + 1));
+
     let value = await handler(job);
     // The result of items.map(async ...) is work that has not finished, or not even begun.
     if (Array.isArray(value) && value.some(isThenable)) value = await Promise.all(value);

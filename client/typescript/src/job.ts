@@ -95,6 +95,7 @@ export class JobState {
     } catch (error) {
       throw invalidFollowUp(error);
     }
+
     try {
       const result = this.#encodeResult(this.transactional ? undefined : value);
       if (result) await this.results.validate("result", result);
@@ -114,9 +115,11 @@ export class JobState {
     } catch (error) {
       throw invalidFollowUp(error);
     }
+
     const result = this.#encodeResult(value);
     if (result) verdicts.push(this.results.validateNow("result", result));
     const completion: Completion = { type: "complete", result, followUps };
+
     const pending = verdicts.filter((verdict) => verdict !== undefined);
     if (pending.length === 0) return { completion };
     const verdict = Promise.all(pending).catch((error: QueueBoxError) => {
@@ -179,6 +182,7 @@ export class ActiveJob<Data> {
       );
     }
     handle?.checkUnsettled();
+
     try {
       followUps.push(queue.prepare(data, options, `followUps[${followUps.length}].`));
     } catch (error) {

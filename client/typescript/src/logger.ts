@@ -16,6 +16,7 @@ export function logTo(logger: Logger | undefined): Log {
       recent.add(summary);
       setTimeout(() => recent.delete(summary), 30_000).unref();
     }
+
     const message = detail ? `${summary}: ${detail}` : summary;
     try {
       if (logger) logger[level](`queuebox: ${message}`);

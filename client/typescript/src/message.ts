@@ -179,6 +179,7 @@ export function checkCombination(queue: string, options: EnqueueOptions, prefix:
   const requires = (name: Name, other: Name) => {
     if (!options[other]) refuse(name, `requires ${other}`);
   };
+
   if (options.orderingKey?.startsWith("\x1d")) refuse("orderingKey", "must not start with U+001D");
   requires("batchQueue", "batchKey");
   excludes("afterBatch", "orderingKey", "expireTime");

@@ -159,6 +159,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
       settings: v.object,
     });
     checkSettings(options.settings ?? {});
+
     this.queueName = queueName;
     this.taskName = taskName;
     this.settings = options.settings;
@@ -432,6 +433,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
   prepare(data: Input, options: EnqueueOptions, prefix = ""): Outgoing {
     v.checkOptions(options, enqueueRules, prefix);
     checkCombination(this.queueName, options, prefix);
+
     const payload = this.payloads.encode(`${prefix}payload`, data);
     const task = this.taskName && {
       attributes: { ...options.attributes, [taskAttribute]: this.taskName },
@@ -439,6 +441,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     if ((this.taskName ?? options.attributes?.[taskAttribute]) === anyTask) {
       throw v.invalid(`${prefix}task`, `cannot be "${anyTask}", which only registers a handler`);
     }
+
     return {
       queue: this.queueName,
       data,
@@ -469,6 +472,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     if ((process as { _exiting?: boolean })._exiting) {
       this.client.log("error", 'an "exit" listener cannot enqueue; use "beforeExit" instead');
     }
+
     const responses = await this.client.tracer.send(this.queueName, messages.length, () =>
       this.client.send(messages, batch, options.signal),
     );

@@ -93,6 +93,7 @@ export class Schedules {
       overlap: overlap && pb.ScheduleOverlap[overlap],
     };
     if (this.recording) return toSchedule(create(pb.ScheduleSchema, schedule));
+
     const { signal } = this;
     const response = await this.connection.call(method.putSchedule, () => ({ schedule }), {
       signal,
@@ -150,6 +151,7 @@ function toSchedule(schedule: pb.Schedule | undefined): Schedule {
   if (!schedule) {
     throw new QueueBoxError({ code: "INTERNAL", message: "the response has no schedule" });
   }
+
   const { missed, overlap } = schedule;
   return {
     name: schedule.name,

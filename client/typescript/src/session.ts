@@ -28,6 +28,7 @@ export class Session {
       lookup: rotatedLookup(Math.floor(turn / servers.length)),
       maxSessionMemory: 4096, // In megabytes. With the default of 10, large batches reset streams.
     };
+
     this.#manager = new SessionManager(
       baseUrl,
       // Pings detect a server that has moved. It refuses more than one every 5 seconds.
@@ -49,6 +50,7 @@ export class Session {
       signal,
     );
     if (state !== "error") return;
+
     const error = this.#manager.error() as Error & { code?: unknown; cause?: { code?: unknown } };
     const handshake = /^(ERR_SSL_(?!.*ALERT)|EPROTO|ECONNRESET)/.test(
       String(error.cause?.code ?? error.code),

@@ -7,6 +7,7 @@ type Listener = ((event: Event) => unknown) | { handleEvent(event: Event): unkno
 export function guardedController(report: (error: unknown) => void): AbortController {
   const controller = new AbortController();
   const { signal } = controller;
+
   const guards = new WeakMap<Listener, Listener>();
   const guard = (listener: Listener): Listener => {
     if (!listener) return listener;
@@ -23,6 +24,7 @@ export function guardedController(report: (error: unknown) => void): AbortContro
     }
     return guards.get(listener)!;
   };
+
   for (const method of ["addEventListener", "removeEventListener"] as const) {
     const original = signal[method].bind(signal);
     signal[method] = (type: string, listener: Listener, options?: boolean | object) =>

@@ -166,6 +166,7 @@ async function complete(
     result?.length ? toBuffer(result) : null,
     followUps.map((followUp) => toRow(client, followUp, info)),
   );
+
   try {
     await runInTransaction(tx, statement, verdict);
   } catch (error) {
@@ -178,6 +179,7 @@ async function complete(
     const inFollowUp = code === "INVALID_ARGUMENT" && field !== "result" && field !== "db";
     throw inFollowUp ? invalidFollowUp(error) : error;
   }
+
   for (const followUp of followUps) followUp.declare();
 }
 
@@ -188,6 +190,7 @@ function inherited({ queue, options }: Outgoing, parent: MessageInfo): Partial<O
     added.group_key = parent.groupKey;
     added.group_inherited = true;
   }
+
   // As a member, a callback of the parent's batch would wait for itself.
   const awaits = options.afterBatch === parent.batchKey && queue === parent.batchQueue;
   const leaves = options.leaveBatch || options.replacePending;

@@ -91,6 +91,7 @@ export async function run(db: Database, statement: Statement): Promise<Rows> {
     for (let depth = 0; depth < 8 && error[property] === undefined && error.cause; depth++) {
       error = Object(error.cause) as Record<string, unknown>;
     }
+
     const codes = ["code", "errno", "sqlState", "number"].filter((name) => name in error);
     const bare = Object.assign(
       new Error(typeof error.message === "string" ? error.message : "the statement failed"),
@@ -123,6 +124,7 @@ function translate(tx: Database, error: Error): Error {
       `or set the client's sqlSchema to their location: ${error.message}`;
     return Object.assign(new Error(message), error);
   }
+
   if (!raised(tx, error, "invalid")) return error;
   const [, problem, argument] = problemPattern.exec(error.message) ?? [];
   if (!problem || !argument) return error;

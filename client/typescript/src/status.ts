@@ -10,6 +10,7 @@ import { ErrorReason, type ItemError } from "./gen/queuebox/v1/message_pb.js";
 /** Converts the error of an RPC. `sent` is false if the request never left this process. */
 export function fromRpc(thrown: unknown, sent: boolean): Status {
   if (thrown instanceof QueueBoxError) return statusOf(thrown);
+
   const error = ConnectError.from(thrown);
   const code = codes[error.code] ?? "UNKNOWN";
   const message = error.rawMessage || "connection failed";
@@ -17,12 +18,14 @@ export function fromRpc(thrown: unknown, sent: boolean): Status {
   if (!error.metadata.has("grpc-status") || code === "CANCELLED" || code === "DEADLINE_EXCEEDED") {
     return { code: "UNAVAILABLE", message, outcomeUnknown: sent };
   }
+
   let details: Partial<Status> = {};
   try {
     details = detailsOf(error);
   } catch {
     // The code and message are valid even if the details are malformed.
   }
+
   if (code === "RESOURCE_EXHAUSTED" && !details.reason && !details.retryDelayMs) {
     // gRPC rejects a very large request before the server can validate it.
     return tooLarge("payload", message);

@@ -72,6 +72,7 @@ func (s *producerService) WaitMessage(ctx context.Context, req *queueboxv1.WaitM
 	if err != nil {
 		return nil, err
 	}
+
 	return &queueboxv1.WaitMessageResponse{
 		MessageId:  toOptionalID(res.Ref),
 		Finished:   res.Finished(),

@@ -72,6 +72,7 @@ func (s *adminService) RescheduleMessages(ctx context.Context, req *queueboxv1.R
 	if err != nil {
 		return nil, err
 	}
+
 	res, err := s.admin.Reschedule(ctx, s.caller(ctx), admin.RescheduleRequest{
 		BulkRequest:   r,
 		Delay:         fromMillis(req.GetDelayMs()),
@@ -81,6 +82,7 @@ func (s *adminService) RescheduleMessages(ctx context.Context, req *queueboxv1.R
 	if err != nil {
 		return nil, err
 	}
+
 	return &queueboxv1.RescheduleMessagesResponse{
 		MessageCount:  res.Count,
 		More:          res.More,

@@ -209,6 +209,7 @@ func prefilterArgs(v Values, f *core.Prefilter) ([]Arg, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reason codes: %w", err)
 	}
+
 	attributes := f.AttributeTexts()
 	return args(
 		arg("queue_id", f.QueueID),

@@ -16,17 +16,20 @@ def main() -> None:
     module_name, _, name = parser.parse_args().worker.partition(":")
     if not module_name or not name:
         parser.error("name the worker as MODULE:NAME, such as app:worker")
+
     try:
         module = importlib.import_module(module_name)
     except ModuleNotFoundError as error:
         if error.name != module_name:
             raise
         parser.error(f"module {module_name!r} not found; change to its directory or set PYTHONPATH")
+
     worker = getattr(module, name, None)
     # This call has no effect if the application has configured logging.
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
     if not isinstance(worker, Worker | AsyncWorker):
         parser.error(f"module {module_name!r} has no Worker or AsyncWorker named {name!r}")
+
     worker._exit_if_stuck()
     try:
         if isinstance(worker, Worker):

@@ -54,6 +54,7 @@ def start_requests(
     """Returns the members followed by the callback, each with an idempotency key."""
     if not isinstance(members, Iterable):
         raise invalid("members", f"must be an iterable, not {type(members).__name__}")
+
     # The hash keeps the keys short, and apart from those of a batch with another home.
     prefix = sha256(f"{callback.queue}\0{key}".encode()).hexdigest()[:32]
     requests = []
@@ -68,6 +69,7 @@ def start_requests(
         request.MergeFrom(member._request)
         check_flow(request, f"members[{i}].")
         requests.append(request)
+
     if not requests:
         callback.after_batch = ""
         callback.require_success = False

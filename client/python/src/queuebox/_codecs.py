@@ -39,6 +39,7 @@ def _leaves(value: Any, path: str = "$") -> Iterator[tuple[str, Any]]:
         value = {a.name: getattr(value, a.name) for a in value.__attrs_attrs__}
     elif hasattr(type(value), "model_dump"):
         value = value.model_dump(by_alias=True, warnings=False)
+
     if isinstance(value, dict):
         for key, item in value.items():
             yield from _leaves(item, f"{path}.{key}")
@@ -60,6 +61,7 @@ def _encode(value: Any, encoder: Callable[[Any], bytes], leaf: Callable[[Any], b
             except (TypeError, ValueError):
                 raise TypeError(f"{path}: this {type(item).__name__} has no JSON form") from None
         raise
+
     for path, item in _leaves(value):
         if isinstance(item, float | Decimal) and not Decimal(item).is_finite():
             raise ValueError(f"{path}: JSON has no NaN or infinity")
@@ -76,6 +78,7 @@ def _quote_decimals(value: Any, schemas: list[Any], definitions: Any) -> Any:
     for s in schemas:  # The loop also visits the schemas that it appends.
         schemas += [*s.get("anyOf", ()), *s.get("oneOf", ()), *s.get("allOf", ())]
         schemas += [definitions[s["$ref"].rpartition("/")[2]]] if "$ref" in s else []
+
     if isinstance(value, list):
         for index, item in enumerate(value):
             inner = [(s.get("prefixItems", [])[index:] or [s.get("items")])[0] for s in schemas]

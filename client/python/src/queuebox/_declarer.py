@@ -74,6 +74,7 @@ class Declarer:
             with self._changed:
                 request = self._pending[0]
             answered = self._try(request)
+
             with self._changed:
                 self._changed.notify_all()
                 if answered:
@@ -82,6 +83,7 @@ class Declarer:
                     if not self._pending:
                         return
                     continue
+
                 self._failures += 1
                 delay = backoff(self._failures, _MAX_BACKOFF)
                 if self._changed.wait_for(lambda: self._closed, delay):

@@ -90,6 +90,7 @@ class Endpoint:
             # grpcio would otherwise send plaintext loopback traffic to the host in http_proxy.
             ("grpc.enable_http_proxy", int(not self._loopback)),
         ]
+
         if self.tls:
             return grpc.secure_channel(
                 self.address, grpc.ssl_channel_credentials(*self._pem), options

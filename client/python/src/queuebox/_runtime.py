@@ -35,6 +35,7 @@ def start_thread(name: str, target: Callable[[], object]) -> threading.Thread:
         eventlet and eventlet.is_monkey_patched("thread")
     ):
         raise unusable("gRPC needs real threads, which gevent or eventlet has replaced")
+
     thread = threading.Thread(target=target, name=f"queuebox-{name}", daemon=True)
     try:
         thread.start()
@@ -145,9 +146,11 @@ class Runtime:
     def close(self, *, wait: bool = True, why: str = "the client is closed") -> None:
         if self._forked():
             return
+
         flush_deadline = monotonic() + FLUSH_TIMEOUT
         if wait and self._thread:
             log_thread.flush(flush_deadline)  # A log handler may still need this client.
+
         with self._lock:
             self._closed = self._closed or why
         self._closing.set()

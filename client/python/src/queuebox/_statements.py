@@ -178,8 +178,10 @@ def convert_error(dialect: Dialect, error: Exception) -> QueueBoxError | None:
     if dialect != "postgres" and error.args:
         last = error.args[-1]
         message = last.decode(errors="replace") if isinstance(last, bytes) else str(last)
+
     if code == "QB001" or (dialect == "sqlite" and message.startswith("queuebox: claim_lost")):
         return claim_lost(LOST)
+
     # SQLite has no code for these errors, and pyodbc and mssql-python do not expose the number.
     text_only = dialect in ("sqlite", "mssql") and not isinstance(code, int)
     if (code in ("22023", 31002, 51002) or text_only) and (match := _PROBLEM.search(message)):

@@ -213,6 +213,7 @@ class _Executor:
             raise invalid(
                 "connection", f"must be a database connection, not {type(connection).__name__}"
             )
+
         self._connection = connection
         self._driver = getattr(connection, "driver_connection", connection)
         package = _package(self._driver)

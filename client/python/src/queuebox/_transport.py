@@ -135,6 +135,7 @@ class Transport:
             "metadata": headers,
             "wait_for_ready": wait_for_ready,
         }
+
         try:
             with self.method(name) as stub:
                 if self.runtime.on_client_thread():
@@ -143,6 +144,7 @@ class Transport:
                     response = stub(request, **options)
         except grpc.RpcError as failure:
             raise self._failed(request, from_rpc(failure)) from None
+
         self._last_response = monotonic()
         self._reopen_at = math.inf
         return response
@@ -205,16 +207,20 @@ class Transport:
             except QueueBoxError as error:
                 maybe_applied |= error.outcome_unknown
                 error.outcome_unknown = maybe_applied
+
                 renewable = callable(self._token) or self.endpoint.has_certificate
                 rotated = error.code is Code.UNAUTHENTICATED and renewable and not failures
                 if error.reason is ErrorReason.INTERNAL or not (is_temporary(error) or rotated):
                     raise
+
                 # The timeout of an unsent retry must not hide why the earlier tries failed.
                 if cause is None or maybe_applied or error.code != Code.DEADLINE_EXCEEDED:
                     cause = error
+
                 delay = max(backoff(failures), error.retry_delay)
                 if (maybe_applied and not idempotent) or monotonic() + delay >= deadline:
                     raise self.unavailable(name, cause, maybe_applied) from None
+
             failures += 1
             await self.runtime.sleep(delay)
 

@@ -300,6 +300,7 @@ def _record(request: EnqueueRequest) -> Recorded:
             options[name] = dict(value)
         elif name not in ("queue", "payload", "content_type"):
             options[name] = value
+
     is_json = request.content_type == "application/json"
     return Recorded(
         request.queue, json.loads(request.payload) if is_json else request.payload, options

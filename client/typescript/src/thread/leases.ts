@@ -48,6 +48,7 @@ export class Leases implements HeartbeatListener {
   apply(key: number, command: LeaseCommand): void {
     const lease = this.#leases.get(key);
     if (!lease) return;
+
     switch (command.type) {
       case "started":
         lease.started = true;
@@ -95,6 +96,7 @@ export class Leases implements HeartbeatListener {
       if (!lease.transactional) this.outbox.warn("renewal failed; retrying", result.message);
       lease.renewSoon();
     }
+
     this.#schedule(lease.dueAt);
   }
 

@@ -142,6 +142,7 @@ func (t *Table) check(ctx context.Context, claims []storage.HeldClaim) time.Dura
 			t.apply(claims, res)
 			return t.cfg.Now().Sub(start)
 		}
+
 		if attempt == 0 && ctx.Err() == nil {
 			t.cfg.Logger.WarnContext(ctx, "checking stream claims failed; retrying", "error", err)
 		}

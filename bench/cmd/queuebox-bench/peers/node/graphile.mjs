@@ -40,6 +40,7 @@ async function cycle() {
       balance.tokens.release(batch);
     }
   };
+
   await serve(
     () => balance.tokens.acquire(1),
     () => {
@@ -47,6 +48,7 @@ async function cycle() {
       balance.room.release(1);
     },
   );
+
   for (let i = 0; i < 2; i++) produce().catch(fail);
   await measure(meter);
   process.exit(0); // running jobs stay locked, but the backlog suffices for the next measurement

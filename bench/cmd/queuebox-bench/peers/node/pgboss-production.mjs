@@ -11,6 +11,7 @@ await run(async (handle) => {
   boss.on("error", fail);
   await boss.start();
   await Promise.all(profile.queues.map((name) => boss.createQueue(name, { notify, retryDelay: profile.retryDelay / 1e9 })));
+
   const options = {
     batchSize: profile.handlers,
     burstWhenBatchFull: true,
@@ -23,6 +24,7 @@ await run(async (handle) => {
       jobs.map((job) => ({ id: job.id, status: handle(job.data, job.retryCount + 1) ? "completed" : "failed" })),
     );
   }
+
   return {
     enqueue: (queue, event) => boss.send(profile.queues[queue], event, { id: event.key }),
     stop: () => boss.stop(),

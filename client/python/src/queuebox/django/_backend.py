@@ -124,11 +124,13 @@ class QueueBoxBackend(BaseTaskBackend):
             raise ImproperlyConfigured(f"{where} must list its QUEUES")
         if unknown := self.options.keys() - _OPTIONS:
             raise ImproperlyConfigured(f"{where} has the options {unknown}; use any of {_OPTIONS}")
+
         self.database: str | None = self.options.get("database")
         if self.database is not None and self.database not in connections:
             raise ImproperlyConfigured(f"{where} names {self.database!r}, which DATABASES lacks")
         if not isinstance(self.options.get("testing", False), bool):  # The text "false" is true.
             raise ImproperlyConfigured(f'{where} must set "testing" to True or False')
+
         declared = self.options.get("queues", {})
         if unknown := declared.keys() - self.queues:
             raise ImproperlyConfigured(f"{where} has settings for {unknown}, which QUEUES lacks")

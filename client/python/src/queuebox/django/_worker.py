@@ -44,10 +44,12 @@ def complete(context: TaskContext, result: object = None) -> None:
             raise ImproperlyConfigured(
                 f'complete needs the option "database" in TASKS[{backend.alias!r}]'
             )
+
         connection = connections[backend.database]
         if backend.testing:
             _require_outermost_transaction(connection)
         context.job.complete_in(connection, result)
+
         succeed = partial(_succeed, context.task_result, normalize_json(result))
         if connection.in_atomic_block:
             connection.on_commit(succeed)

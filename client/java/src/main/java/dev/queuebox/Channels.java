@@ -75,6 +75,7 @@ final class Channels {
       }
       return InsecureChannelCredentials.create();
     }
+
     boolean tls = options.tls || flag(options, "QUEUEBOX_SERVER_TLS") || !files.isEmpty();
     if (!options.tls && flag(options, PLAINTEXT)) {
       if (tls) {
@@ -117,6 +118,7 @@ final class Channels {
     if (options.tokenSource != null || options.token != null || file == null) {
       return options.tokenSource;
     }
+
     // Platforms replace the file before its token expires.
     Supplier<String> source =
         Suppliers.memoizeWithExpiration(
@@ -136,6 +138,7 @@ final class Channels {
         source != null
             ? ""
             : validToken(field, Objects.toString(options.token, options.variable(field, "")));
+
     return new CallCredentials() {
       @Override
       public void applyRequestMetadata(RequestInfo info, Executor unused, MetadataApplier applier) {

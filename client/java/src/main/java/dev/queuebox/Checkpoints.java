@@ -66,12 +66,14 @@ final class Checkpoints {
 
   void save(RenewRequest.Builder request) {
     request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
+
     lock.lock();
     try {
       // The renewal schedule is unchanged, because only a renewal on the stream enables signals.
       if (sendWhileHeld(request.setCheckpointSequence(++sequence).build()).getCancelRequested()) {
         lease.signal.raise(CancelCause.CANCELLED);
       }
+
       if (request.hasCheckpoint()) {
         checkpoint = request.getCheckpoint();
       }
@@ -92,6 +94,7 @@ final class Checkpoints {
             request.hasCheckpoint() ? "checkpoint" : "progress",
             "must be saved before completeIn is called");
       }
+
       try {
         return send(request).join();
       } catch (CompletionException e) {
@@ -99,10 +102,12 @@ final class Checkpoints {
         if (error.endsClaim()) {
           lease.lose(error);
         }
+
         boolean retry = error.temporary() || error.code() == Status.Code.UNAUTHENTICATED;
         if (!retry || error.reason().equals("INTERNAL")) {
           throw error.rethrown();
         }
+
         transport.warnRetrying("Renew", error);
         Uninterruptibles.sleepUninterruptibly(lease.retryDelayMs(failures, error), MILLISECONDS);
       }

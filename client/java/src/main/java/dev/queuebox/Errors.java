@@ -192,12 +192,14 @@ final class Errors {
       if (failure.getCause() != null) {
         text.setLength(Math.min(text.length(), 800)); // Leave room for the causes.
       }
+
       Throwable root = failure;
       for (Throwable e :
           Iterables.limit(Iterables.skip(related.depthFirstPreOrder(failure), 1), 20)) {
         text.append("\ncaused by: ").append(sanitize(describe(e), 400));
         root = e.equals(root.getCause()) ? e : root;
       }
+
       Stream.of(root.getStackTrace())
           .limit(withFrames ? 5 : 0)
           .forEach(frame -> text.append("\n  at ").append(frame));

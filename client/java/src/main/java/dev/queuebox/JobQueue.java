@@ -197,8 +197,10 @@ public final class JobQueue<T, R> {
     var given = build(options, callback, "");
     String key =
         given.getIdempotencyKey().isEmpty() ? Producer.newKey("batch-") : given.getIdempotencyKey();
+
     var requests = batches.requests(key, members, given);
     var responses = batches.send(requests);
+
     int count = requests.size() - 1;
     return new StartedBatch<>(
         count == 0 ? "" : key,
@@ -414,6 +416,7 @@ public final class JobQueue<T, R> {
     if (!task.isEmpty()) {
       throw Errors.invalid("task", "cannot be claimed separately; use a worker or its queue");
     }
+
     var claimer = new Claimer(client, name);
     var claims = new ArrayList<Claim<T, R>>();
     for (Lease held :
@@ -428,6 +431,7 @@ public final class JobQueue<T, R> {
         held.settleOrLog(Settlement.forFailure(e)).join();
       }
     }
+
     claims.removeIf(claim -> !claim.lease.confirm());
     return claims;
   }
@@ -462,9 +466,11 @@ public final class JobQueue<T, R> {
     if (request.getAttributesOrDefault(TASK_ATTRIBUTE, "").equals(ANY_TASK)) {
       throw Errors.invalid("task", "\"*\" is only for handlers; enqueue a task by its name");
     }
+
     if (settings != null) {
       client.declarer.declareOnce(settings);
     }
+
     return request
         .setContentType(
             message.options.getContentType().isEmpty()

@@ -159,6 +159,7 @@ final class Poller {
     if (settings == null) {
       return;
     }
+
     stop.attach();
     try {
       var response =

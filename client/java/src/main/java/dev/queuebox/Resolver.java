@@ -106,6 +106,7 @@ final class Resolver extends NameResolver {
       } else {
         Stream.of(lookUp()).forEach(ip -> found.add(new InetSocketAddress(ip, address.getPort())));
       }
+
       if (!found.equals(current)) {
         current = found;
         var groups = found.stream().map(EquivalentAddressGroup::new).toList();
@@ -135,6 +136,7 @@ final class Resolver extends NameResolver {
         bits >>= 1;
       }
     }
+
     try {
       return InetAddress.getAllByName(new String(name));
     } catch (UnknownHostException e) {

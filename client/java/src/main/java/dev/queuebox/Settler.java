@@ -161,6 +161,7 @@ final class Settler {
   private void onFailure(Pending pending, QueueBoxException error) {
     boolean unknown = pending.unknown || error.outcomeUnknown;
     long delay = pending.lease.retryDelayMs(pending.failures, error);
+
     if (!retryable(error)) {
       // If an earlier request was applied after all, the server refuses any other settlement.
       var rejection = error.rethrown();

@@ -37,6 +37,7 @@ final class Transactions {
     if (recorded()) {
       return recorder.enqueue(connection, withKey(message));
     }
+
     Routines routines = routines(connection);
     Throwable failure = null;
     var span = tracing.startEnqueue(message.getQueue(), 1);
@@ -107,6 +108,7 @@ final class Transactions {
       arguments.put("group_key", parent.getGroupKey());
       arguments.put("group_inherited", true);
     }
+
     boolean ownBatch = !followUp.getBatchKey().isEmpty() || followUp.getLeaveBatch();
     // As a member, a callback of the parent's batch would wait for itself.
     boolean awaits =

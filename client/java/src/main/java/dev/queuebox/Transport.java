@@ -63,10 +63,12 @@ final class Transport {
             ? Channels.parse("QUEUEBOX_SERVER", options.variable("QUEUEBOX_SERVER", "127.0.0.1"))
             : Channels.parse("address", options.address);
     deadlineMs = options.deadlineMs;
+
     var tokens = Channels.tokenSource(options);
     retryCredential = tokens != null;
     defaults =
         CallOptions.DEFAULT.withCallCredentials(Channels.credentials(options, tokens, callbacks));
+
     tlsFiles = TlsFiles.read(options);
     var configured = Channels.configuredSecurity(options, tlsFiles);
     var security = configured == null ? Channels.defaultSecurity(address.getHost()) : configured;
@@ -208,6 +210,7 @@ final class Transport {
     if (last.code() == Status.Code.RESOURCE_EXHAUSTED && !unknown) {
       return last;
     }
+
     String effect = unknown ? "may have been applied" : "was not applied";
     var error =
         new QueueBoxException(
@@ -251,6 +254,7 @@ final class Transport {
       if (closed || current.equals(tlsFiles)) {
         return;
       }
+
       ManagedChannel previous = channel;
       channel = Channels.open(address, current.credentials(), interceptors);
       tlsFiles = current;
@@ -296,6 +300,7 @@ final class Transport {
         error.outcomeUnknown = sent;
         return error;
       }
+
       if (Status.fromThrowable(failure).getCode() == Status.Code.UNAUTHENTICATED) {
         reloadTlsFiles(); // The connection's certificate may have expired.
       }
@@ -304,6 +309,7 @@ final class Transport {
         // gRPC's reconnect delay grows to two minutes, which outlasts most leases.
         channel.resetConnectBackoff();
       }
+
       return Errors.fromCall(failure, (MessageLite) request, sent, tlsByDefault);
     }
   }

@@ -48,6 +48,7 @@ final class WatchedConnection extends AbstractInvocationHandler {
     if (WatchedConnection.class.equals(first)) {
       return method.getName().equals("unwrap") ? this : true;
     }
+
     Object result = forward(connection, method, arguments);
     switch (method.getName()) {
       case "setSavepoint" -> savepoints.put(result, uncommitted.size());

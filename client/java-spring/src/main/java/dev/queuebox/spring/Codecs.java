@@ -31,6 +31,7 @@ record Codecs(Function<Type, Codec<Object>> json) {
         return codecs;
       }
     }
+
     var mapper = beans.getBeanProvider(ObjectMapper.class).getIfUnique();
     // The mappers of XML and YAML are subclasses.
     if (mapper == null || !"JSON".equals(mapper.getFactory().getFormatName())) {

@@ -61,6 +61,7 @@ final class HandlerMethod implements Handler<Object, Object> {
                     handlers.add(new HandlerMethod(beans, bean, type, method, annotation)));
       }
     }
+
     var routes = new HashMap<List<String>, HandlerMethod>();
     for (var handler : handlers) {
       var other = routes.put(List.of(handler.queue, handler.task), handler);
@@ -130,6 +131,7 @@ final class HandlerMethod implements Handler<Object, Object> {
     if (method.getParameterCount() == 0) {
       return byte[].class; // Any payload will do, including a schedule's empty one.
     }
+
     var payloads = new ArrayList<Type>();
     var jobs = new ArrayList<Type>();
     for (var parameter : method.getParameters()) {
@@ -141,6 +143,7 @@ final class HandlerMethod implements Handler<Object, Object> {
       }
     }
     require(payloads.size() <= 1 && jobs.size() <= 1, "must take at most one payload and one Job");
+
     Type payload = (payloads.isEmpty() ? jobs : payloads).get(0);
     for (Type job : jobs) {
       require(

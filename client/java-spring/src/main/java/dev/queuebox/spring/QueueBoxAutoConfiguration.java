@@ -128,12 +128,14 @@ public class QueueBoxAutoConfiguration {
     if (status == null) {
       return report.apply("UNKNOWN", Map.of("state", "DISABLED"));
     }
+
     var details = new LinkedHashMap<String, Object>();
     details.put("state", status.state().name());
     details.put("running", status.running());
     if (status.error() != null) {
       details.put("error", status.error().getMessage());
     }
+
     // An application that shares the database can enqueue without the server.
     String code =
         switch (status.state()) {

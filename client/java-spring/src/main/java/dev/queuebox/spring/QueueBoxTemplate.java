@@ -51,6 +51,7 @@ public class QueueBoxTemplate {
     var plain = properties.withSettings(client.queue(queue, codec, codec));
     var target = task.isEmpty() ? plain : plain.task(task, codec, codec);
     SpringTransactions.Work<String> sql = connection -> target.enqueueIn(connection, full);
+
     try {
       return transactions.join(
           full.isOrdered(),

@@ -114,6 +114,7 @@ public final class QueueBoxWorker
       background.clear();
       stopping = worker;
     }
+
     try {
       if (stopping != null) {
         stopping.stop();
@@ -226,9 +227,11 @@ public final class QueueBoxWorker
     if (!running || !ready) {
       return;
     }
+
     if (worker != null) {
       worker.start();
     }
+
     // The worker declares only the queues that it handles.
     properties
         .queues()

@@ -111,6 +111,7 @@ final class SpringTransactions {
           return commitOnHeld(held, work);
         }
       }
+
       try (Connection own = source.getConnection()) {
         return commitOn(own, work);
       }
@@ -132,9 +133,11 @@ final class SpringTransactions {
       // A listener's statements may have begun a transaction that is read-only or has failed.
       connection.commit();
     }
+
     if (!connection.isReadOnly()) {
       return commitOn(connection, work);
     }
+
     // Spring resets the connection of a read-only transaction only after its listeners.
     connection.setReadOnly(false);
     try {
@@ -148,6 +151,7 @@ final class SpringTransactions {
     if (connection.getAutoCommit()) {
       return work.run(connection);
     }
+
     try {
       T result = work.run(connection);
       connection.commit();
@@ -213,6 +217,7 @@ final class SpringTransactions {
       throw refusal("the server uses another database; enqueue after the commit");
     }
     requireSource();
+
     Object own = TransactionSynchronizationManager.getResource(source);
     List<ConnectionHolder> open =
         transactionHolders().stream().filter(holder -> stages.of(holder) == Stage.OPEN).toList();
@@ -277,6 +282,7 @@ final class SpringTransactions {
             ? new IllegalTransactionStateException(
                 "the handler left a transaction open; it was rolled back")
             : null;
+
     TransactionSynchronizationManager.clear();
     for (Object key : List.copyOf(TransactionSynchronizationManager.getResourceMap().keySet())) {
       if (TransactionSynchronizationManager.unbindResourceIfPossible(key)
@@ -289,6 +295,7 @@ final class SpringTransactions {
         }
       }
     }
+
     if (open) {
       throw error;
     }
