@@ -31,8 +31,11 @@ func (q *Queue[T]) Claim(ctx context.Context, o ClaimOptions) ([]*Job[T], error)
 	skipped := 0
 	for {
 		handles, err := q.client.Claim(ctx, o)
-		if err != nil || len(handles) == 0 {
+		if err != nil {
 			return nil, err
+		}
+		if len(handles) == 0 {
+			return nil, nil
 		}
 
 		var jobs []*Job[T]
