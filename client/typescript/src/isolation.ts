@@ -9,7 +9,7 @@ const suspectAttempt = 3;
 // starts again after `resetAfterMs` without a suspect.
 const returnsPerPlace = 8;
 const resetAfterMs = 60_000;
-/** How long one suspect can hold up the others. */
+/** How long a suspect can hold up the others on `suspectAttempt`, unless that is its last. */
 const maxAgeMs = 5 * 60_000;
 // A release has a random delay from `minDelayMs` to the age of the oldest running suspect, which is
 // taken as at least `minSpreadMs` and at most `maxSpreadMs`.
@@ -82,7 +82,11 @@ export class Isolation {
   /** Forgets the suspects that no longer count, although their handlers may still run. */
   #dropLapsed(): void {
     for (const [handle, since] of this.#places) {
-      if (handle.cause || this.now() - since >= maxAgeMs) this.#places.delete(handle);
+      // If every place lapsed, a culprit would join a long job on each attempt, and kill it.
+      const { attempt, maxAttempts } = handle.info;
+      const last = maxAttempts > 0 && attempt >= maxAttempts;
+      const timed = attempt === suspectAttempt && !last;
+      if (handle.cause || (timed && this.now() - since >= maxAgeMs)) this.#places.delete(handle);
     }
   }
 }

@@ -10,8 +10,8 @@ class Scene {
   warnings = 0;
   readonly isolation = new Isolation(() => this.now);
 
-  suspect(): Handle {
-    return { info: { attempt: 3, lastError: "" }, warn: () => this.warnings++ } as never;
+  suspect(attempt = 3, maxAttempts = 5): Handle {
+    return { info: { attempt, maxAttempts, lastError: "" }, warn: () => this.warnings++ } as never;
   }
 
   /** Admits suspects until one is refused. */
@@ -70,4 +70,29 @@ test("a signal or five minutes free a suspect's place", () => {
   assert.equal(scene.fill().length, 0);
   scene.now += 1000;
   assert.equal(scene.fill().length, 1);
+});
+
+test("a long suspect keeps its place after the third attempt and on its last", () => {
+  for (const [attempt, maxAttempts, keeps] of [
+    [3, 4, false],
+    [3, 0, false],
+    [3, 3, true],
+    [4, 4, true],
+    [4, 5, true],
+    [20, 20, true],
+    [4, 0, true],
+  ] as const) {
+    const name = `attempt ${attempt} of ${maxAttempts}`;
+    const scene = new Scene();
+    const suspect = scene.suspect(attempt, maxAttempts);
+    scene.isolation.admit(suspect);
+
+    scene.now += 24 * 3600_000;
+    assert.equal(scene.isolation.occupied, keeps, name);
+    const others = scene.fill();
+    assert.equal(others.length === 0, keeps, name);
+
+    for (const handle of [suspect, ...others]) handle.cause = "timeout";
+    assert.equal(scene.fill().length, 1, name);
+  }
 });
