@@ -33,7 +33,10 @@ export interface Claim<Data = unknown, Result = unknown> extends Job<Data> {
   retry(error: unknown, options?: { delayMs?: number }): Promise<SettleOutcome>;
   /** Marks the message as permanently failed. The code is truncated to 255 bytes. */
   deadLetter(code: string, error?: unknown): Promise<SettleOutcome>;
-  /** Returns the message to its queue without counting the attempt. */
+  /**
+   * Returns the message to its queue without counting the attempt. Without a delay, the message keeps
+   * its place and is delivered next, so pass a delay to let other messages go first.
+   */
   release(options?: { delayMs?: number }): Promise<SettleOutcome>;
 }
 

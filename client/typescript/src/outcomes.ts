@@ -46,7 +46,10 @@ export class RetryAfter extends Error {
   }
 }
 
-/** Returns the message to its queue for `delayMs`. The attempt does not count. */
+/**
+ * Returns the message to its queue for `delayMs`, and for at least 1 ms, so that waiting messages go
+ * first. The attempt does not count.
+ */
 export class Snooze extends Error {
   static {
     recognizeCopies(this, "Snooze");
@@ -57,7 +60,8 @@ export class Snooze extends Error {
   constructor(readonly delayMs: number) {
     super(`snoozed for ${delayMs} ms`);
     v.check("delayMs", delayMs, v.milliseconds(0));
-    attach(this, { type: "release", delayMs });
+    // Without a delay, the message would keep its place and run again before the others (S20).
+    attach(this, { type: "release", delayMs: Math.max(delayMs, 1) });
   }
 }
 

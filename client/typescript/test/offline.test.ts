@@ -104,6 +104,7 @@ test("invalid arguments and unknown options name the field", async () => {
     ["overlap", () => queue.putSchedule("s", 1, { overlap: "skip" as never })],
     ["typo", () => queue.previewSchedule(typo)],
     ["delay_ms", () => new Snooze(NaN)],
+    ["delay_ms", () => new Snooze(-1)],
     ["handler", () => new Worker(client).start()],
     ["db", () => enqueueInTransaction(fromPg(new pg.Pool()), queue, 1)],
     ["db", () => enqueueInTransaction(fromMysql2(mysql.createPool({})), queue, 1)],
@@ -223,6 +224,12 @@ test("an outcome is recognized as a cause and across module formats", async () =
   assert.equal((await runThrowing(wrapped)).delayMs, 5);
   const commonjs = createRequire(import.meta.url)("@queuebox/client") as { Snooze: typeof Snooze };
   assert.equal((await runThrowing(new commonjs.Snooze(5))).outcome, "release");
+});
+
+test("a snooze lasts at least a millisecond", async () => {
+  const runs = await Promise.all([0, 0.2, 5].map((ms) => runThrowing(new Snooze(ms))));
+  const delays = runs.map((run) => run.delayMs);
+  assert.deepEqual(delays, [1, 1, 5]);
 });
 
 test("the test helpers record transactional calls", async () => {
