@@ -16,8 +16,9 @@ def clock(monkeypatch):
     return now
 
 
-def suspect():
-    return Claim("q", ClaimedMessage(message=Message(attempt=3)), 0, 0)
+def suspect(attempt=3, max_attempts=5):
+    message = Message(attempt=attempt, max_attempts=max_attempts)
+    return Claim("q", ClaimedMessage(message=message), 0, 0)
 
 
 def fill(isolation):
@@ -68,4 +69,32 @@ def test_signal_or_five_minutes_free_a_place(clock):
     clock[0] += 299
     assert not fill(isolation)
     clock[0] += 1
+    assert len(fill(isolation)) == 1
+
+
+@pytest.mark.parametrize(
+    ("attempt", "max_attempts", "keeps"),
+    [
+        (3, 4, False),
+        (3, 0, False),
+        (3, 3, True),
+        (4, 4, True),
+        (4, 5, True),
+        (20, 20, True),
+        (4, 0, True),
+    ],
+)
+def test_long_suspect_keeps_its_place_after_the_third_attempt_and_on_its_last(
+    clock, attempt, max_attempts, keeps
+):
+    isolation = Isolation()
+    isolation.admit(running := suspect(attempt, max_attempts))
+
+    clock[0] += 24 * 3600
+    assert isolation.occupied() == keeps
+    admitted = fill(isolation)
+    assert len(admitted) == (0 if keeps else 1)
+
+    for claim in (running, *admitted):
+        claim.cancellation._signal(Cause.TIMEOUT)
     assert len(fill(isolation)) == 1

@@ -13,7 +13,7 @@ _SUSPECT_ATTEMPT = 3
 # starts again after _RESET_AFTER without a suspect. Durations are in seconds.
 _RETURNS_PER_PLACE = 8
 _RESET_AFTER = 60
-# How long one suspect can hold up the others.
+# How long a suspect can hold up the others on _SUSPECT_ATTEMPT, unless that is its last.
 _MAX_AGE = 300
 # A release has a random delay from _MIN_DELAY to the age of the oldest running suspect, which is
 # taken as at least _MIN_SPREAD and at most _MAX_SPREAD.
@@ -79,4 +79,8 @@ class Isolation:
 
 def _counts(claim: Claim, since: float) -> bool:
     """Reports whether a suspect still holds its place. Its handler may run for longer."""
-    return not claim.cancellation.cause and monotonic() - since < _MAX_AGE
+    # If every place lapsed, a culprit would join a long job on each attempt, and kill it each time.
+    last = 0 < claim.message.max_attempts <= claim.message.attempt
+    timed = claim.message.attempt == _SUSPECT_ATTEMPT and not last
+    too_old = timed and monotonic() - since >= _MAX_AGE
+    return not claim.cancellation.cause and not too_old
