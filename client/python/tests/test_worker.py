@@ -22,6 +22,7 @@ from queuebox import (
     Reject,
     ResultDroppedError,
     RetryAfter,
+    Snooze,
     Worker,
     WorkerState,
 )
@@ -57,6 +58,14 @@ def test_async_handler_and_middleware_on_a_blocking_worker(client, queue):
     with worker, pytest.raises(MessageFailedError) as caught:
         queue.enqueue(1, max_attempts=1).result()
     assert (calls, caught.value.reason_code) == (["outer", "inner"], "converted")
+
+
+@pytest.mark.parametrize(("asked", "sent"), [(0, 0.001), (1e-9, 0.001), (0.0004, 0.001), (2, 2)])
+def test_snooze_lasts_at_least_a_millisecond(asked, sent):
+    def handle(job):
+        raise Snooze(asked)
+
+    assert run_handler(offline, handle, None).delay == sent
 
 
 def test_options_that_would_fail_later_are_refused_at_once():

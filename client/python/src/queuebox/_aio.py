@@ -350,5 +350,9 @@ class AsyncHandle(BaseHandle[T]):
         await wrap_future(self._dead_letter(code, error))
 
     async def release(self, *, delay: Duration = 0) -> None:
-        """Returns the message to the queue without counting the attempt."""
+        """Returns the message to the queue without counting the attempt.
+
+        Without a delay, the message keeps its place and is delivered next. Pass a delay to let
+        other messages go first.
+        """
         await wrap_future(self._release(delay))

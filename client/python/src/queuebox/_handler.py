@@ -56,11 +56,16 @@ class RetryAfter(_Settle):
 
 
 class Snooze(_Settle):
-    """Raise it to process the message again after `delay`, without counting the attempt."""
+    """Raise it to process the message again after `delay`, without counting the attempt.
+
+    The delay is at least 1 ms, so the waiting messages go first.
+    """
 
     def __init__(self, delay: Duration) -> None:
         super().__init__(delay)
-        self._outcome = Outcome(Action.RELEASE, delay_ms=milliseconds("delay", delay))
+        # Without a delay, the message would keep its place and run again before the others (S20).
+        delay_ms = max(milliseconds("delay", delay), 1)
+        self._outcome = Outcome(Action.RELEASE, delay_ms=delay_ms)
 
 
 class Unhandled(_Settle):

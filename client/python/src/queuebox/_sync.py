@@ -346,5 +346,9 @@ class Handle(BaseHandle[T]):
         block(self._dead_letter(code, error))
 
     def release(self, *, delay: Duration = 0) -> None:
-        """Returns the message to the queue without counting the attempt."""
+        """Returns the message to the queue without counting the attempt.
+
+        Without a delay, the message keeps its place and is delivered next. Pass a delay to let
+        other messages go first.
+        """
         block(self._release(delay))
