@@ -57,7 +57,7 @@ export class Consumer {
   readonly #settling = new Set<Handle>();
   /** The subset that occupies a slot. */
   readonly #busy = new Set<Handle>();
-  /** The subset that waits for a slot, in the order of delivery. */
+  /** The subset that waits for a slot: suspects, and then the others in the order of delivery. */
   readonly #waiting: Handle[] = [];
   /** The handlers by task name. The queue's own handler has none. */
   readonly #routes = new Map<string | undefined, Route>();
@@ -136,7 +136,7 @@ export class Consumer {
   async claim(signal: AbortSignal, origin: AsyncResource): Promise<void> {
     const { leaseMs = 0, prefetch = 0 } = this.#options;
     const timeoutMs = Math.min(...[...this.#routes.values()].map((route) => route.timeoutMs));
-    const params = { queue: this.queue, leaseMs, timeoutMs };
+    const params = { queue: this.queue, leaseMs, timeoutMs, isolating: true };
     const onHealth = (problem?: Status) => {
       this.problem = problem;
       this.answered ||= !problem;
@@ -171,27 +171,31 @@ export class Consumer {
 
   /** Lines up the messages of one claim, except for the suspects that must wait (K19). */
   #receive(handles: Handle[]): void {
-    const ordinary: Handle[] = [];
     const admitted: Handle[] = [];
     const releases: Promise<void>[] = [];
     for (const handle of handles) {
       this.handles.add(handle);
       if (!isSuspect(handle)) {
-        ordinary.push(handle);
+        this.#waiting.push(handle);
         continue;
       }
-      const delayMs = isolation.admit(handle);
+
+      // If this thread was blocked, the lease thread may be releasing the suspect already.
+      this.client.thread.poll();
+      const delayMs = handle.held ? isolation.admit(handle) : undefined;
       if (delayMs === 0) admitted.push(handle);
       else releases.push(handle.finish({ type: "release", delayMs }).then(() => this.#end(handle)));
     }
 
-    this.#lineUp(ordinary);
     // A suspect can kill the process at once, so the releases go first.
-    if (admitted.length > 0) void Promise.all(releases).then(() => this.#lineUp(admitted));
+    if (releases.length === 0) this.#lineUpFirst(admitted);
+    else void Promise.all(releases).then(() => this.#lineUpFirst(admitted));
+    this.#startWaiting();
   }
 
-  #lineUp(handles: Handle[]): void {
-    this.#waiting.push(...handles);
+  /** Behind a handler that blocks the event loop, a suspect would miss its turn. */
+  #lineUpFirst(suspects: Handle[]): void {
+    this.#waiting.unshift(...suspects);
     this.#startWaiting();
   }
 

@@ -133,7 +133,7 @@ export class Handle {
     return this.held;
   }
 
-  /** Returns false if the message was prefetched, and has been cancelled or released meanwhile. */
+  /** Returns false if the message has a Turn, and has been cancelled or released meanwhile. */
   takeTurn(): boolean {
     return !this.#turn || (takeTurn(this.#turn) && !this.cause);
   }

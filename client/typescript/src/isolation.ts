@@ -2,6 +2,7 @@
 
 import { sharedNow } from "./async.js";
 import type { Handle } from "./handle.js";
+import type { MessageInfo } from "./message.js";
 
 /** The first attempt on which a message can be a suspect. */
 const suspectAttempt = 3;
@@ -19,8 +20,14 @@ const maxSpreadMs = 60_000;
 const warningIntervalMs = 30_000;
 
 /** Reports whether a message's earlier attempts ended without a word, as after a crash. */
-export function isSuspect({ info }: Handle): boolean {
+export function isSuspect({ info }: { info: Pick<MessageInfo, "attempt" | "lastError"> }): boolean {
   return info.attempt >= suspectAttempt && !info.lastError;
+}
+
+/** Returns the delay of a suspect's release, given the age of the oldest running suspect. */
+export function releaseDelayMs(ageMs = 0): number {
+  const spreadMs = Math.min(Math.max(ageMs, minSpreadMs), maxSpreadMs);
+  return Math.round(minDelayMs + Math.random() * (spreadMs - minDelayMs));
 }
 
 /** Decides how many suspects run at once. */
@@ -43,8 +50,7 @@ export class Isolation {
 
     if (this.#places.size >= this.#allowed) {
       const [oldest = now] = this.#places.values();
-      const spreadMs = Math.min(Math.max(now - oldest, minSpreadMs), maxSpreadMs);
-      return Math.round(minDelayMs + Math.random() * (spreadMs - minDelayMs));
+      return releaseDelayMs(now - oldest);
     }
 
     this.#places.set(handle, now);

@@ -7,13 +7,13 @@ import { sharedNow } from "./async.js";
  * uses the allowance.
  */
 export const allowanceWindowMs = 250;
-/** How long a prefetched message waits for a handler before the lease thread releases it. */
+/** How long a message with a Turn waits for a handler before the lease thread releases it. */
 export const maxTurnWaitMs = 1000;
 const maxClaim = 1000;
 
 /**
- * A flag in shared memory for one prefetched message. The application thread sets it to start the
- * handler, and the lease thread to release the message, so only one of them does.
+ * A flag in shared memory for one prefetched message or suspect. The application thread sets it to
+ * start the handler, and the lease thread to release the message, so only one of them does.
  */
 export type Turn = Int32Array;
 

@@ -1,7 +1,8 @@
 import { sharedNow } from "../async.js";
 import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
+import { isSuspect } from "../isolation.js";
 import { describeMessage } from "../message.js";
-import { maxTurnWaitMs, type Turn } from "../prefetch.js";
+import { maxTurnWaitMs, newTurns, type Turn } from "../prefetch.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
 
 /**
@@ -17,6 +18,10 @@ export class Lease {
   readonly claimToken: string;
   /** Identifies the message in a log line. */
   readonly description: string;
+  readonly suspect: boolean;
+  readonly turn: Turn | undefined;
+  /** True for a suspect that outwaits a blocked event loop, as long as no other suspect runs. */
+  patient = false;
   timeoutMs: number;
   /** Only a held lease is renewed (K4). */
   state: "held" | "settling" | "ended" = "held";
@@ -42,7 +47,7 @@ export class Lease {
   /** From this time, the lease joins the renewals of other leases. */
   batchFrom = Infinity;
   timeoutAt: number;
-  /** When a prefetched message is released, unless its handler has started. */
+  /** When a message with a Turn is released, unless its handler has started. */
   turnEndsAt: number;
   shutdownSignalAt = Infinity;
   shutdownReleaseAt = Infinity;
@@ -52,7 +57,7 @@ export class Lease {
     claimed: ClaimedMessage,
     params: ClaimParams,
     sentAt: number,
-    readonly turn?: Turn,
+    prefetchTurn?: Turn,
   ) {
     const now = performance.now();
     const remainingMs = Number(claimed.leaseRemainingMs);
@@ -61,9 +66,12 @@ export class Lease {
     this.claimToken = claimed.claimToken;
     this.description = describeMessage(this.queue, this.messageId, claimed.message!.attributes);
 
+    this.suspect = params.isolating === true && isSuspect({ info: claimed.message! });
+    this.turn = prefetchTurn ?? (this.suspect ? newTurns(1)[0] : undefined);
+
     this.timeoutMs = params.timeoutMs;
-    this.timeoutAt = turn ? Infinity : now + params.timeoutMs;
-    this.turnEndsAt = turn ? now + maxTurnWaitMs : Infinity;
+    this.timeoutAt = prefetchTurn ? Infinity : now + params.timeoutMs;
+    this.turnEndsAt = this.turn ? now + maxTurnWaitMs : Infinity;
 
     this.durationMs = params.leaseMs || remainingMs;
     this.deadline = now + this.durationMs;

@@ -2,8 +2,9 @@ import { sharedNow } from "../async.js";
 import type { Connection } from "../connection.js";
 import { claimLost, notCommitted, type CancellationCause, type Status } from "../errors.js";
 import type * as pb from "../gen/queuebox/v1/worker_service_pb.js";
+import { releaseDelayMs } from "../isolation.js";
 import type { Saved, SettleOutcome } from "../message.js";
-import { takeTurn, type Turn } from "../prefetch.js";
+import { maxTurnWaitMs, takeTurn, type Turn } from "../prefetch.js";
 import { endsClaim } from "../status.js";
 import { Heartbeat, type HeartbeatListener } from "./heartbeat.js";
 import { Lease } from "./lease.js";
@@ -20,6 +21,12 @@ const expired = claimLost("the lease expired before the server confirmed a renew
 /** Tracks every claim of a client from delivery to settlement, with one shared timer. */
 export class Leases implements HeartbeatListener {
   readonly #leases = new Map<number, Lease>();
+  readonly #runningSuspects = new Set<Lease>();
+  /**
+   * True from when a suspect misses its turn while no other runs, until one starts. Ordinary handlers
+   * may block the event loop at every delivery, so the next suspects must wait for them.
+   */
+  #suspectMissedTurn = false;
   readonly #settler: Settler;
   readonly #transactions: TransactionRenewer;
   #heartbeat: Heartbeat | undefined;
@@ -40,6 +47,7 @@ export class Leases implements HeartbeatListener {
   /** Starts renewing a claim. `sentAt` is when its request was sent. */
   add(claimed: pb.ClaimedMessage, params: ClaimParams, sentAt: number, turn?: Turn): Lease {
     const lease = new Lease(this.#nextKey++, claimed, params, sentAt, turn);
+    lease.patient = lease.suspect && this.#suspectMissedTurn && !params.prefetching;
     this.#leases.set(lease.key, lease);
     this.#schedule(lease.dueAt);
     return lease;
@@ -51,6 +59,11 @@ export class Leases implements HeartbeatListener {
 
     switch (command.type) {
       case "started":
+        if (lease.suspect) {
+          this.#runningSuspects.add(lease);
+          this.#suspectMissedTurn = false;
+        }
+
         lease.started = true;
         lease.turnEndsAt = Infinity;
         lease.timeoutMs = command.timeoutMs;
@@ -153,8 +166,9 @@ export class Leases implements HeartbeatListener {
     if (!lease.transactional && lease.deadline <= now) {
       this.#lose(lease, expired);
     } else if (lease.turn && lease.turnEndsAt <= now) {
-      lease.turnEndsAt = Infinity;
-      if (takeTurn(lease.turn)) this.#force(lease, "timeout", { type: "release" });
+      const keepsWaiting = lease.patient && this.#runningSuspects.size === 0;
+      lease.turnEndsAt = keepsWaiting ? now + maxTurnWaitMs : Infinity;
+      if (!keepsWaiting && takeTurn(lease.turn)) this.#takeBack(lease);
     } else if (lease.timeoutAt <= now && lease.started) {
       const error = `the handler timed out after ${lease.timeoutMs} ms`;
       this.#warn(lease, `${error}; it occupies its slot until it returns`);
@@ -164,7 +178,7 @@ export class Leases implements HeartbeatListener {
         lease,
         "the handler could not start, because the event loop is blocked; releasing the message",
       );
-      this.#force(lease, "timeout", { type: "release" });
+      this.#takeBack(lease);
     } else if (lease.shutdownReleaseAt <= now) {
       this.#force(lease, "shutdown", { type: "release" });
     } else if (lease.shutdownSignalAt <= now) {
@@ -194,6 +208,13 @@ export class Leases implements HeartbeatListener {
       }
       this.outbox.emit({ type: "saved", key: lease.key, error });
     }
+  }
+
+  /** Releases a message whose handler has not started in time. */
+  #takeBack(lease: Lease): void {
+    if (lease.suspect && this.#runningSuspects.size === 0) this.#suspectMissedTurn = true;
+    const delayMs = lease.suspect ? releaseDelayMs() : undefined;
+    this.#force(lease, "timeout", { type: "release", delayMs });
   }
 
   /** Settles without the handler. */
@@ -238,6 +259,7 @@ export class Leases implements HeartbeatListener {
   #end(lease: Lease, result: SettleOutcome | Status): void {
     lease.state = "ended";
     this.#leases.delete(lease.key);
+    this.#runningSuspects.delete(lease);
     this.outbox.emit({ type: "ended", key: lease.key, result });
   }
 

@@ -24,6 +24,8 @@ export interface ClaimParams {
   probe?: boolean;
   /** Gives each message a Turn, because it may have to wait for a handler. */
   prefetching?: boolean;
+  /** Gives each suspect a Turn, because a blocked application thread cannot refuse it (K19). */
+  isolating?: boolean;
 }
 
 export interface Delivery {
