@@ -141,7 +141,8 @@ func (r *run) startJobs(ctx context.Context, handles []*Handle) {
 		j := r.newJob(ctx, h)
 		var delay time.Duration
 		if isolation.IsSuspect(h.message.Attempt, h.message.LastError) {
-			j.place, delay = r.client.suspects.Admit(j.ctx) //nolint:contextcheck,nolintlint // the job has its own context
+			//nolint:contextcheck,nolintlint // the job has its own context
+			j.place, delay = r.client.suspects.Admit(j.ctx, h.message.Attempt, h.message.MaxAttempts)
 		}
 
 		refused := delay > 0

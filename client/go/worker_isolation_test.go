@@ -29,6 +29,28 @@ func (f *fake) putSuspects(n int) {
 }
 
 // Rules: K19
+func TestIsolation_LongSuspectRunsAloneOnItsLastAttempt(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.putSuspects(1)
+		f.ready[0].Message.MaxAttempts = 3
+		var started atomic.Int32
+		w := runWorker(t, c, WorkerConfig{Concurrency: 2}, func(context.Context, *Handle) error {
+			started.Add(1)
+			time.Sleep(7 * time.Minute)
+			return nil
+		})
+
+		time.Sleep(6 * time.Minute)
+		f.putSuspects(1)
+		time.Sleep(2 * time.Minute)
+		require.EqualValues(t, 1, started.Load())
+		require.Len(t, f.seen("release"), 1)
+		_, err := w.end()
+		require.NoError(t, err)
+	})
+}
+
+// Rules: K19
 func TestIsolation_SuspectStartsAfterTheReleasesOfItsClaim(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(context.Context, int, string) (bool, error) {

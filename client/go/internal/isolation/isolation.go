@@ -19,7 +19,7 @@ const (
 	// starts again after resetAfter without a suspect.
 	returnsPerPlace = 8
 	resetAfter      = time.Minute
-	// maxAge is how long one suspect can hold up the others.
+	// maxAge is how long a suspect can hold up the others on suspectAttempt, unless that is its last.
 	maxAge = 5 * time.Minute
 	// A release has a random delay from minDelay to the age of the oldest running suspect, which is
 	// taken as at least minSpread and at most maxSpread.
@@ -51,11 +51,13 @@ type Place struct {
 	limit  *Limit
 	signal context.Context //nolint:containedctx // the handler's cancellation signal
 	since  time.Time
+	timed  bool // whether the place lapses after maxAge
 }
 
 // Admit returns a place for a suspect whose handler has the given context. The caller must leave the
 // place. If none is free, Admit returns nil and the delay with which to release the message.
-func (l *Limit) Admit(signal context.Context) (*Place, time.Duration) {
+// maxAttempts is 0 if attempts are unlimited.
+func (l *Limit) Admit(signal context.Context, attempt, maxAttempts int32) (*Place, time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now() //nolint:forbidigo // Measures local durations.
@@ -72,7 +74,15 @@ func (l *Limit) Admit(signal context.Context) (*Place, time.Duration) {
 		return nil, minDelay + rand.N(spread-minDelay) //nolint:gosec // jitter is not security sensitive
 	}
 
-	p := &Place{Warn: allowed == 1 || l.warnings.Allow("suspect"), limit: l, signal: signal, since: now}
+	// If every place lapsed, a culprit would join a long job on each attempt, and kill it each time.
+	last := maxAttempts > 0 && attempt >= maxAttempts
+	p := &Place{
+		Warn:   allowed == 1 || l.warnings.Allow("suspect"),
+		limit:  l,
+		signal: signal,
+		since:  now,
+		timed:  attempt == suspectAttempt && !last,
+	}
 	l.places = append(l.places, p)
 	return p, 0
 }
@@ -86,7 +96,7 @@ func (l *Limit) Occupied() bool {
 
 // lapsed reports whether the suspect no longer counts, although its handler may still run.
 func (p *Place) lapsed() bool {
-	return p.signal.Err() != nil || time.Since(p.since) >= maxAge
+	return p.signal.Err() != nil || (p.timed && time.Since(p.since) >= maxAge)
 }
 
 // Leave frees the place, after the handler has returned or when it will never start.

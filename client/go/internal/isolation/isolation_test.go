@@ -15,7 +15,7 @@ import (
 // fill admits suspects until one is refused.
 func fill(ctx context.Context, l *Limit) (places []*Place) {
 	for {
-		p, _ := l.Admit(ctx)
+		p, _ := l.Admit(ctx, 3, 5)
 		if p == nil {
 			return places
 		}
@@ -59,7 +59,7 @@ func TestLimit_GrowsWithReturnsUntilAQuietMinute(t *testing.T) {
 		requireRound(false, 2, 1)
 		requireRound(false, 2, 0)
 
-		running, _ := l.Admit(t.Context())
+		running, _ := l.Admit(t.Context(), 3, 5)
 		time.Sleep(2 * time.Minute)
 		requireRound(false, 1, 1) // the other of two places
 		running.Leave(false)
@@ -80,7 +80,7 @@ func TestLimit_DelayFollowsTheOldestSuspect(t *testing.T) {
 
 			delays := make([]time.Duration, 1000)
 			for i := range delays {
-				_, delays[i] = l.Admit(t.Context())
+				_, delays[i] = l.Admit(t.Context(), 3, 5)
 			}
 			require.GreaterOrEqual(t, slices.Min(delays), time.Second)
 			require.Less(t, slices.Min(delays), time.Second+spread/10)
@@ -104,4 +104,28 @@ func TestLimit_SignalOrFiveMinutesFreeAPlace(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Len(t, fill(t.Context(), &l), 1)
 	})
+}
+
+// Rules: K19
+func TestLimit_LongSuspectKeepsItsPlaceAfterTheThirdAttemptAndOnItsLast(t *testing.T) {
+	for _, c := range []struct {
+		attempt, maxAttempts int32
+		keeps                bool
+	}{
+		{3, 4, false}, {3, 0, false},
+		{3, 3, true}, {4, 4, true}, {4, 5, true}, {20, 20, true}, {4, 0, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var l Limit
+			signal, raise := context.WithCancel(t.Context())
+			l.Admit(signal, c.attempt, c.maxAttempts)
+
+			time.Sleep(24 * time.Hour)
+			require.Equal(t, c.keeps, l.Occupied(), "%+v", c)
+			require.Equal(t, c.keeps, len(fill(signal, &l)) == 0, "%+v", c)
+
+			raise()
+			require.Len(t, fill(t.Context(), &l), 1, "%+v", c)
+		})
+	}
 }
