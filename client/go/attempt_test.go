@@ -416,3 +416,20 @@ func TestAttempt_HandlerWithoutAResultStoresNone(t *testing.T) {
 		}
 	})
 }
+
+// Rules: S20
+func TestWorker_SnoozeAlwaysHasADelay(t *testing.T) {
+	for _, delay := range []time.Duration{-time.Second, 0, time.Nanosecond} {
+		withFake(t, func(t *testing.T, f *fake, c *Client) {
+			f.put(1)
+			w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return Snooze(delay) })
+			time.Sleep(time.Second)
+			_, err := w.end()
+			require.NoError(t, err)
+
+			releases := f.seen("release")
+			require.Len(t, releases, 1)
+			require.EqualValues(t, 1, releases[0].req.(*queueboxv1.ReleaseRequest).GetDelayMs(), "%v", delay)
+		})
+	}
+}

@@ -58,7 +58,8 @@ func Reject(reasonCode string, err error) error {
 }
 
 // Snooze returns an error with which a handler postpones its message by delay. The delivery does not
-// count toward the attempt limit and is not logged as a failure. A negative delay means zero.
+// count toward the attempt limit and is not logged as a failure. The delay is at least a
+// millisecond, so that waiting messages go first.
 func Snooze(delay time.Duration) error { return &decision.SnoozeError{Delay: delay} }
 
 // panicError describes a handler's panic.

@@ -40,7 +40,7 @@ type Settled struct {
 	// lost. It is not an error.
 	AlreadySettled bool
 	// AvailableTime is the database time at which a retried or released message becomes claimable.
-	// It is zero for other outcomes.
+	// It is in the past if the message kept its place, and zero for other outcomes.
 	AvailableTime time.Time
 	// CompleteTime is the database time of completion. It is zero for other outcomes.
 	CompleteTime time.Time
@@ -123,7 +123,8 @@ func (h *Handle) deadLetter(ctx context.Context, reasonCode, errText string) (Se
 }
 
 // Release makes the message claimable again after delay, without counting this delivery as an
-// attempt. See [Handle.Complete] for errors.
+// attempt. Without a delay, the message keeps its place, so the next claim is likely to return it.
+// Pass a delay to let other messages go first. See [Handle.Complete] for errors.
 func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, error) {
 	req := &queueboxv1.ReleaseRequest{
 		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, DelayMs: max(milliseconds(delay), 0),

@@ -23,6 +23,10 @@ const (
 // NoDelay makes a retried message claimable at once. A zero delay selects the queue's retry policy.
 const NoDelay time.Duration = -1
 
+// minSnooze is the shortest delay of a snooze. Without a delay, the message would keep its place and
+// run again before the others (S20).
+const minSnooze = time.Millisecond
+
 // RetryAfterError is the result of queuebox.RetryAfter.
 type RetryAfterError struct {
 	Err   error
@@ -95,7 +99,7 @@ func For(err error) Decision {
 	} else if retry, ok := compat.AsType[*RetryAfterError](err); ok {
 		d.Delay = retry.Delay
 	} else if snooze, ok := compat.AsType[*SnoozeError](err); ok {
-		d = Decision{Action: Release, Delay: snooze.Delay}
+		d = Decision{Action: Release, Delay: max(snooze.Delay, minSnooze)}
 	} else if unhandled, ok := compat.AsType[*UnhandledError](err); ok {
 		d = Decision{Action: Release, Text: unhandled.Error(), Unhandled: true}
 	} else {
