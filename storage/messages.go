@@ -479,6 +479,12 @@ type Settlement struct {
 	FollowUps []NewMessage
 }
 
+// KeepsPlace reports whether s is a release that leaves the message's ready time unchanged (S20). A
+// store MUST still use the clock for the member of a group, and if the ready time is after it.
+func (s *Settlement) KeepsPlace() bool {
+	return s.Action == ActionRelease && s.Delay <= 0 && s.Error == ""
+}
+
 // SettleParams is a batch of settlements, which may span queues.
 type SettleParams struct {
 	Items    []Settlement
@@ -495,7 +501,8 @@ type Settled struct {
 	DeadReason DeadReason
 	// SettleTime is when the settlement was first applied.
 	SettleTime time.Time
-	// AvailableTime is the next ready time of a message that was retried or released.
+	// AvailableTime is the next ready time of a message that was retried or released. It is before
+	// SettleTime if the message kept its place.
 	AvailableTime time.Time
 	// FollowUps identifies a completion's follow-ups in request order. It is set for ItemApplied
 	// and ItemAlreadySettled. For ItemApplied, Duplicates[i] reports that FollowUps[i] is an

@@ -317,11 +317,16 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		delay = q.Settings.Retry.Backoff(m.Attempt, float64(binary.BigEndian.Uint32(m.Token))/(1<<32))
 	}
 
+	ready := m.ReadyTime
 	rec.AvailableTime = at.Add(delay.Truncate(tick))
 	if delay < tick {
 		m.release(now, now)
 	} else {
 		m.release(rec.AvailableTime, now)
+	}
+	if it.KeepsPlace() && !m.InGroup {
+		m.ReadyTime = core.Earlier(ready, now) // the clock may have been set back (D20)
+		rec.AvailableTime = m.ReadyTime
 	}
 	return rec
 }

@@ -532,9 +532,9 @@ func settleResponses() map[string]func(r faketds.Request) faketds.Response {
 				if id == 11 {
 					key = int64(5)
 				}
-				out = append(out, []any{i, fakeNow, fakeNow.Add(time.Second), false, false, int32(1), int32(3), key, nil, nil, int32(0), false})
+				out = append(out, []any{i, fakeNow, fakeNow.Add(time.Second), fakeNow, false, false, int32(1), int32(3), key, nil, nil, int32(0), false})
 			}
-			return rows([]string{"i", "now", "lease_end", "cancel_requested", "expired", "attempt", "max_attempts", "key_id", "group_key", "flow", "waits_for", "replaced"}, out...)
+			return rows([]string{"i", "now", "lease_end", "ready_time", "cancel_requested", "expired", "attempt", "max_attempts", "key_id", "group_key", "flow", "waits_for", "replaced"}, out...)
 		},
 		"message_keys": always(rows([]string{"id", "key_id", "queue_id", "name"}, []any{int64(11), int64(5), int64(7), []byte("k")})),
 		"key_lock":     always(rows([]string{"key_id"}, []any{int64(5)})),

@@ -91,7 +91,7 @@ func settleStep(settle *statement[settleArgs, settleRow], items []storage.Settle
 		it := &items[i]
 		args.add(it.Ref, it.Token)
 		args.Actions[i] = int16(it.Action)
-		explicitDelay := it.Action == storage.ActionRelease || (it.Action == storage.ActionRetry && it.HasDelay)
+		explicitDelay := (it.Action == storage.ActionRelease && !it.KeepsPlace()) || (it.Action == storage.ActionRetry && it.HasDelay)
 		if explicitDelay {
 			args.DelaysUS[i] = new(max(it.Delay, 0).Microseconds())
 		}

@@ -22,6 +22,8 @@ func claimOrderTests() []testCase {
 		{name: "C9_expired_first_attempt_keeps_its_place", clocks: settable, run: orderExpiredFirst},
 		{name: "C9_expired_lease_goes_behind_waiting_messages", clocks: settable, run: orderExpiredLast},
 		{name: "C9_expired_lease_is_not_starved", clocks: settable, run: orderExpiredNotStarved},
+		{name: "S20_S5_only_an_undelayed_release_keeps_its_place", clocks: settable, run: orderReleased},
+		{name: "S20_delayed_message_keeps_its_place", clocks: settable, run: orderReleasedDelayed},
 		{name: "C9_calls_are_served_in_order", clocks: settable, run: orderCalls},
 		{name: "C9_order_is_independent_of_batch_size", clocks: settable, run: orderSingle},
 	}
@@ -79,6 +81,72 @@ func orderRetries(t *testing.T, e *env) {
 	fresh := e.enqueueOne(t)
 	e.advance(t, time.Second)
 	require.Equal(t, []storage.Ref{c, b, fresh, a}, refsOf(e.claimN(t, 10)))
+}
+
+func orderReleased(t *testing.T, e *env) {
+	for _, c := range []struct {
+		name   string
+		action storage.Action
+		delay  time.Duration
+		text   string
+		keeps  bool
+	}{
+		{name: "release", action: storage.ActionRelease, keeps: true},
+		{name: "release with the shortest delay", action: storage.ActionRelease, delay: e.tick},
+		{name: "release as unhandled", action: storage.ActionRelease, text: "no handler"},
+		{name: "retry without a delay", action: storage.ActionRetry, text: "failed"},
+	} {
+		for _, maxInFlight := range []int32{0, 100} {
+			s := settings()
+			s.MaxInFlight = maxInFlight
+			e := e.withQueue(e.newQueue(t, s))
+			first := []storage.Ref{e.enqueueOne(t), e.enqueueOne(t, ordered("key"))}
+			e.enqueueOne(t, ordered("key")) // stays parked
+			held := e.claimExactly(t, first...)
+			e.advance(t, time.Second)
+			backlog := e.enqueueN(t, 5)
+			e.advance(t, time.Second)
+
+			for _, h := range held {
+				it := storage.Settlement{Ref: h.Message.Ref, Token: h.Token, Action: c.action, HasDelay: true, Delay: c.delay, Error: c.text}
+				ready := e.now.Add(c.delay)
+				if c.keeps {
+					ready = h.Message.ReadyTime
+				}
+
+				for _, status := range []storage.ItemStatus{storage.ItemApplied, storage.ItemAlreadySettled} {
+					got := e.settle(t, it)[0]
+					require.Equal(t, status, got.Status, c.name)
+					sameTime(t, ready, got.AvailableTime, c.name)
+				}
+				sameTime(t, ready, e.get(t, it.Ref).ReadyTime, c.name)
+			}
+
+			want := slices.Concat(backlog, first)
+			if c.keeps {
+				want = slices.Concat(first, backlog)
+			}
+			e.advance(t, c.delay)
+			require.Equal(t, want, refsOf(e.claimN(t, 100)), c.name)
+		}
+	}
+}
+
+// orderReleasedDelayed checks the place of a message that was claimed when its delay ended, and that
+// it keeps that place more than once.
+func orderReleasedDelayed(t *testing.T, e *env) {
+	ref := e.enqueueOne(t, delay(time.Second))
+	e.advance(t, 2*time.Second)
+	backlog := e.enqueueN(t, 3)
+	for range 3 {
+		c := e.claimOne(t)
+		require.Equal(t, ref, c.Message.Ref)
+		e.advance(t, time.Second)
+		e.settle(t, undelayed(c, storage.ActionRelease))
+	}
+
+	urgent := e.enqueueOne(t, priority(1))
+	require.Equal(t, append([]storage.Ref{urgent, ref}, backlog...), refsOf(e.claimN(t, 10)))
 }
 
 func orderExpired(t *testing.T, e *env) {

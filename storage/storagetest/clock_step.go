@@ -13,6 +13,7 @@ import (
 func clockStepTests() []testCase {
 	return []testCase{
 		{name: "D20_undelayed_messages_stay_claimable", clocks: settable, run: stepUndelayed},
+		{name: "D20_S20_release_after_the_step_is_not_delayed", clocks: settable, run: stepBeforeRelease},
 		{name: "D20_delays_keep_their_end", clocks: settable, run: stepDelayed},
 		{name: "D20_L1_L2_limits_still_apply", clocks: settable, run: stepLimits},
 		{name: "D20_leases_are_shortened", clocks: settable, run: stepLeases, stage: stageMaintenance},
@@ -59,6 +60,25 @@ func stepUndelayed(t *testing.T, e *env) {
 	head := e.claimExactly(t, append(plain, keyed[0])...)[len(plain)]
 	e.settle(t, settlement(head, storage.ActionDeadLetter))
 	e.completeInOrder(t, keyed[1], keyed[2], last)
+}
+
+func stepBeforeRelease(t *testing.T, e *env) {
+	var refs []storage.Ref
+	var held []storage.Claimed
+	e.whileAhead(t, func() {
+		refs = []storage.Ref{e.enqueueOne(t), e.enqueueOne(t, ordered("key"))}
+		held = e.claimExactly(t, refs...)
+	})
+
+	for _, c := range held {
+		got := e.settle(t, undelayed(c, storage.ActionRelease))[0]
+		sameTime(t, e.now, got.AvailableTime, "next ready time")
+		sameTime(t, e.now, e.get(t, c.Message.Ref).ReadyTime, "stored ready time")
+	}
+
+	e.advance(t, time.Second)
+	later := e.enqueueOne(t)
+	require.Equal(t, append(refs, later), refsOf(e.claimN(t, 10)))
 }
 
 func stepDelayed(t *testing.T, e *env) {

@@ -133,7 +133,9 @@ func (m *model) settle() {
 	case storage.ActionDeadLetter:
 		s.Error, s.ReasonCode = fmt.Sprintf("error %d", m.serial), fmt.Sprintf("code-%d", m.serial)
 	case storage.ActionRelease:
-		s.Delay = time.Duration(rapid.IntRange(0, 9).Draw(m.rt, "delay")) * time.Second
+		if rapid.Bool().Draw(m.rt, "has delay") {
+			s.Delay = time.Duration(rapid.IntRange(1, 9).Draw(m.rt, "delay")) * time.Second
+		}
 	case storage.ActionRevoke:
 		// Workers cannot settle with ActionRevoke.
 	}
@@ -195,7 +197,10 @@ func (m *model) apply(mm *modelMessage, s storage.Settlement) storage.Settled {
 		mm.lastError, mm.reasonCode, mm.deadReason = s.Error, s.ReasonCode, storage.DeadReasonRejected
 		want.Outcome, want.DeadReason = storage.OutcomeDead, mm.deadReason
 	case storage.ActionRelease:
-		mm.state, mm.ready = storage.StatePending, now.Add(s.Delay)
+		mm.state = storage.StatePending
+		if s.Delay > 0 || mm.ready.After(now) {
+			mm.ready = now.Add(s.Delay)
+		}
 		mm.attempt--
 		want.Outcome, want.AvailableTime = storage.OutcomeReleased, mm.ready
 		m.order.promote(m, mm.key)

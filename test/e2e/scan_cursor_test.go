@@ -39,6 +39,51 @@ func TestScanCursor_AMessageThatAnotherServerLeasedIsFound(t *testing.T) {
 	})
 }
 
+// A released message reappears behind the scan cursors of both replicas. Only on PostgreSQL does a
+// notification tell the other replica.
+//
+// Rules: S20, W7, W8
+func TestScanCursor_AMessageThatKeptItsPlaceIsFound(t *testing.T) {
+	t.Parallel()
+	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
+		releasing, other := db.Start(t).Client(t), db.Start(t).Client(t)
+		id := enqueue(t, releasing, "q", "long")
+		held := claimOne(t, releasing, "q", time.Hour)
+		ready := held.GetMessage().GetAvailableTime().AsTime()
+
+		passAndRelease := func(c *Client) {
+			time.Sleep(100 * time.Millisecond) // cursors stay 50 ms behind the clock
+			enqueue(t, c, "q", "passes it")
+			require.Len(t, claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 30_000, LeaseMs: 3_600_000}).GetMessages(), 1)
+
+			out, err := releasing.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: "q", MessageId: id, ClaimToken: held.GetClaimToken()})
+			require.NoError(t, err)
+			require.Equal(t, ready, out.GetAvailableTime().AsTime())
+		}
+
+		passAndRelease(releasing)
+		enqueue(t, releasing, "q", "backlog")
+		both := claim(t, releasing, "q", 2, time.Hour)
+		require.Len(t, both, 2)
+		held = both[0]
+		require.Equal(t, id, held.GetMessage().GetMessageId(), "the releasing replica finds it at once")
+
+		// A regular ready probe comes after 15 to 25 s. A notification must not need it.
+		passAndRelease(other)
+		waits := 4
+		if db.Notifies {
+			waits = 1
+		}
+		var found []*queueboxv1.ClaimedMessage
+		for i := 0; i < waits && len(found) == 0; i++ {
+			found = claimWith(t, other, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 10_000}).GetMessages()
+		}
+		require.Len(t, found, 1, "the other replica finds it")
+		require.Equal(t, id, found[0].GetMessage().GetMessageId())
+		require.EqualValues(t, 1, found[0].GetMessage().GetAttempt())
+	})
+}
+
 // claimCost returns the total number of PostgreSQL blocks that claim statements have accessed, and
 // how many such statements have run. It recognizes "claim" and claim_ready by their CTE names.
 func claimCost(t *testing.T, s *Statements) (blocks, claims float64) {

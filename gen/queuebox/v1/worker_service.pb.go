@@ -1360,7 +1360,9 @@ type ReleaseRequest struct {
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
 	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// Delay before the message becomes claimable again, in milliseconds.
+	// Delay before the message becomes claimable again, in milliseconds. With 0, the message keeps its
+	// place in the queue, so the next claim is likely to return it. To let other messages go first,
+	// pass at least 1. A message in a group never keeps its place, nor does one with unhandled_error.
 	DelayMs int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
 	// Why this worker cannot handle the message, such as that it does not know the task. The message
 	// shows the text in its last_error, with the reason code "unhandled", and the server chooses the
@@ -1444,7 +1446,8 @@ type ReleaseResponse struct {
 	// Normally RELEASED. It is DEAD if the message has passed its expire_time, and CANCELLED if
 	// cancellation was requested. With unhandled_error, it can be any outcome of Retry.
 	Outcome SettleOutcome `protobuf:"varint,2,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
-	// When the message becomes claimable again.
+	// When the message becomes claimable again. If it kept its place, this is the time at which it
+	// became claimable before.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
@@ -1644,7 +1647,7 @@ type SettleResult struct {
 	AlreadySettled bool `protobuf:"varint,4,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
 	// Set if the settlement failed.
 	Error *ItemError `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
-	// When the message becomes claimable again. Set for RETRIED and RELEASED.
+	// When the message becomes claimable again. Set for RETRIED and RELEASED; see ReleaseResponse.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	// When the message was completed; set for COMPLETED.
 	CompleteTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=complete_time,json=completeTime,proto3" json:"complete_time,omitempty"`

@@ -41,7 +41,7 @@ func newQueueGauges(dg *Diagnoser) *queueGauges {
 			"[STABLE] Messages that client transactions have committed and that await ingestion, counted up to 10,000.", "queue"),
 		oldestDue: desc("queuebox_queue_oldest_due_age_seconds",
 			"[STABLE] The longest wait of a due message for a worker, for a slot in its group, for its ordering key or "+
-				"for ingestion, or 0.", "queue"),
+				"for ingestion, or 0. After a release without a delay, the wait includes the interrupted run.", "queue"),
 		oldestClaim: desc("queuebox_queue_oldest_claim_age_seconds",
 			"[STABLE] Age of the oldest claim whose lease has not expired, or 0 if there is none. Steady growth "+
 				"suggests a hung handler.", "queue"),

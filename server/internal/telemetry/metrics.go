@@ -116,7 +116,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 	m.waitTimes = m.histogram("queuebox_message_wait_seconds",
 		"[STABLE] Time from when a message became ready until it was claimed, for each attempt, unless it follows "+
 			"an expired first attempt. It excludes time spent delayed or parked, and can be too low after a delay or "+
-			"an expired lease.", "queue", seconds)
+			"an expired lease. After a release without a delay, it includes the interrupted run.", "queue", seconds)
 	m.runTimes = m.histogram("queuebox_message_run_seconds",
 		"[STABLE] Time from a claim to its completion, retry or dead-lettering. It covers only claims granted, "+
 			"renewed and settled through one replica, and no client transactions.", "queue", seconds)

@@ -29,6 +29,7 @@ type settleRow struct {
 
 	item     int // index of the settlement
 	leaseEnd time.Time
+	ready    time.Time
 	attempt  core.Attempt
 }
 
@@ -121,10 +122,13 @@ func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement
 	)
 	err := c.each(ctx, qSettleLock, args(c.list(rows)), func(rows Row) error {
 		var f settleRow
-		var at, end sql.NullTime
-		err := rows.Scan(f.after(&f.item, &at, &end, &f.attempt.CancelRequested, &f.attempt.Expired, &f.attempt.Number, &f.attempt.Max)...)
+		var at, end, ready sql.NullTime
+		err := rows.Scan(f.after(
+			&f.item, &at, &end, &ready, &f.attempt.CancelRequested, &f.attempt.Expired, &f.attempt.Number, &f.attempt.Max,
+		)...)
 		f.attempt.Replaced = f.replaced
 		f.leaseEnd = utc(end)
+		f.ready = utc(ready)
 		if utc(at).After(now) {
 			now = utc(at)
 		}
@@ -136,8 +140,8 @@ func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement
 	return found, now, err
 }
 
-// schedule sets the next ready time of retried and released messages, from the item's delay or the
-// queue's retry policy.
+// schedule sets the next ready time of retried and released messages: the old one (S20), or else
+// one from the item's delay or the queue's retry policy.
 func (c *session) schedule(ctx context.Context, items []storage.Settlement, all []decision, now time.Time) error {
 	var queues []int64
 	for _, d := range all {
@@ -170,6 +174,8 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 		it := &items[d.item]
 		switch {
 		case d.outcome != storage.OutcomeRetried && d.outcome != storage.OutcomeReleased:
+		case it.KeepsPlace() && !d.group.Valid:
+			d.available = core.Earlier(d.ready, now) // the clock may have been set back (D20)
 		case d.outcome == storage.OutcomeReleased || it.HasDelay:
 			d.available = now.Add(max(it.Delay, 0).Truncate(time.Microsecond))
 		default:

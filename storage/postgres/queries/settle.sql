@@ -32,7 +32,8 @@
 -- Indexes: message_pkey, queue_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.token, u.action, u.delay_us, u.error, u.reason_code, u.result,
-        m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.replaced
+        m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.replaced,
+        m.ready_time, m.group_key
     FROM unnest(:queue_ids::bigint[], :positions::bigint[], :tokens::uuid[],
             :actions::smallint[], :delays_us::bigint[], :errors::text[], :reason_codes::text[], :results::bytea[])
         WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result, ord)
@@ -68,10 +69,13 @@ checked AS MATERIALIZED (
     WHERE t.lease_end > t.now
     ORDER BY t.queue_id, t.position, t.ord
 ),
--- A retry without an explicit delay uses the queue's retry policy.
+-- Without an explicit delay, a retry uses the queue's retry policy, and a release keeps the ready
+-- time (S20), unless the message is a member or the clock has been set back (D20).
 decided AS MATERIALIZED (
     SELECT j.*,
-        CASE WHEN j.outcome IN ({{outcome.retried}}, {{outcome.released}}) THEN
+        CASE WHEN j.outcome = {{outcome.released}} AND j.delay_us IS NULL THEN
+            CASE WHEN j.group_key IS NULL THEN least(j.ready_time, j.now) ELSE j.now END
+        WHEN j.outcome IN ({{outcome.retried}}, {{outcome.released}}) THEN
             j.now + interval '1 microsecond' * coalesce(j.delay_us, (
                 SELECT {{retry_delay}} FROM queuebox.queue q WHERE q.queue_id = j.queue_id
             )) END AS available_time

@@ -60,6 +60,13 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 		h.a.ReadyAt(1, ready, h.now())
 		return r, byWakeUp
 	},
+	"remote release that keeps its place": func(t *testing.T, h *cluster) (*row, time.Duration) {
+		return releasedRemotely(t, h), byWakeUp
+	},
+	"remote release that keeps its place, without a notification": func(t *testing.T, h *cluster) (*row, time.Duration) {
+		h.withLock(func() { h.dropNotices = true })
+		return releasedRemotely(t, h), byProbe
+	},
 	"announcement after an admin call or settlement": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		r := h.add(3 * time.Second)
 		h.b.Announce(1, r.ready.Add(-time.Second))
@@ -685,4 +692,17 @@ func (h *cluster) idle(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, a.Messages)
 	}
+}
+
+// releasedRemotely returns a message that replica h.b has released without a delay, a minute after
+// its claim (S20).
+func releasedRemotely(t *testing.T, h *cluster) *row {
+	t.Helper()
+	r := claimed(t, h, time.Hour)
+	time.Sleep(time.Minute)
+	h.advanceCursor(t)
+
+	h.withLock(func() { r.leaseEnd = time.Time{} })
+	h.b.ReadyAt(1, r.ready, h.now())
+	return r
 }

@@ -4,7 +4,7 @@
 -- Locks the messages of the listed claims and returns the columns needed to choose each
 -- settlement's outcome. Skips locked rows. The later statement that applies the settlement checks
 -- the lease again (S13).
-SELECT j.i, {{now}} AS now, m.lease_end,
+SELECT j.i, {{now}} AS now, m.lease_end, m.ready_time,
     m.cancel_requested, CASE WHEN m.expire_time <= {{now}} THEN 1 ELSE 0 END AS expired,
     m.attempt, m.max_attempts, {{ties}}
 FROM {{list "i int, queue_id bigint, id bigint, token token"}}
