@@ -165,6 +165,23 @@ func shutdown(s *scenario) {
 	s.Equal("PENDING", state(s.message(late)), "K7: a stopping worker does not claim")
 }
 
+// shutdownKeepsPlace interrupts one handler that ignores its signal and one that obeys it.
+//
+// Rules: S20, K7
+func shutdownKeepsPlace(s *scenario) {
+	gate, open := s.gate()
+	long := []string{s.enqueue(gate), s.enqueue(awaitCancel, throw)}
+	s.enqueueMany(20)
+
+	first := s.connect().work(2, obj{"stop_timeout_ms": leases(7).Milliseconds()})
+	first.await("started", long...)
+	first.terminate()
+	first.awaitExit()
+
+	open()
+	s.Equal(long, s.connect().work(1).firstStarts(2), "S20: an interrupted job keeps its place")
+}
+
 func shutdownDuringClaim(s *scenario) {
 	// An SDK may wait only a fraction of its stop timeout for the delayed response.
 	d := s.connect().work(1, obj{"stop_timeout_ms": leases(50).Milliseconds()})

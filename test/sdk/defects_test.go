@@ -25,6 +25,10 @@ func countsInterruptedAttempt(s *scenario) defect {
 	return defect{failure: "shutdown releases unfinished messages", wire: retryInstead[*pb.ReleaseRequest](s)}
 }
 
+func delaysReleases(*scenario) defect {
+	return defect{failure: "an interrupted job keeps its place", wire: each(func(r *pb.ReleaseRequest) { r.DelayMs = 1 })}
+}
+
 func discardsDelivery(*scenario) defect {
 	var deliveries atomic.Int32
 	return defect{failure: "shutdown leaves no message claimed", wire: func(f frame) error {
@@ -141,6 +145,10 @@ func omitsErrorText(*scenario) defect {
 
 func retriesOnSnooze(s *scenario) defect {
 	return defect{failure: "Snooze costs no attempt", wire: retryInstead[*pb.ReleaseRequest](s)}
+}
+
+func snoozesWithoutDelay(*scenario) defect {
+	return defect{failure: "a snooze lets the waiting messages go first", wire: each(func(r *pb.ReleaseRequest) { r.DelayMs = 0 })}
 }
 
 func dropsFollowUps(*scenario) defect {

@@ -268,6 +268,15 @@ func (d *driver) await(name string, ids ...string) output {
 	return d.events(name, ids[len(ids)-1])[0]
 }
 
+// firstStarts waits until n handlers have started, and returns their messages' ids in that order.
+func (d *driver) firstStarts(n int) (ids []string) {
+	d.s.until("handlers to start", func() bool { return len(d.events("started", "")) >= n })
+	for _, o := range d.events("started", "")[:n] {
+		ids = append(ids, o.ID)
+	}
+	return ids
+}
+
 // send writes a command without waiting for its response. The queue and the codec have defaults.
 func (d *driver) send(op string, fields ...obj) {
 	command := merge(obj{"op": op, "queue": d.s.queue, "codec": "json"}, fields...)

@@ -1,6 +1,7 @@
 package sdk
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -39,6 +40,17 @@ func outcomes(s *scenario) {
 		s.Equal(want, m.GetReasonCode())
 		s.Contains(m.GetLastError(), "unknown user")
 	}
+}
+
+// snoozeGivesWay needs a backlog, because the next claim can overtake the snooze's settlement.
+//
+// Rules: S20, K7
+func snoozeGivesWay(s *scenario) {
+	snoozer := s.enqueue(step("snooze", obj{"ms": 0}))
+	others := s.enqueueMany(20)
+
+	want := slices.Concat([]string{snoozer}, others, []string{snoozer})
+	s.Equal(want, s.connect().work(1).firstStarts(len(want)), "S20: a snooze lets the waiting messages go first")
 }
 
 func followUps(s *scenario) {
