@@ -1,6 +1,5 @@
 package dev.queuebox;
 
-import java.util.Collections;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.ThreadLocalRandom;
@@ -19,7 +18,7 @@ final class Isolation {
   private static final int RETURNS_PER_PLACE = 8;
   private static final long RESET_AFTER_MS = 60_000;
 
-  /** How long one suspect can hold up the others. */
+  /** How long a suspect can hold up the others on SUSPECT_ATTEMPT, unless that is its last. */
   private static final long MAX_AGE_MS = 5 * 60_000;
 
   // A release has a random delay from MIN_DELAY_MS to the age of the oldest running suspect, which
@@ -30,10 +29,11 @@ final class Isolation {
 
   private static final long WARNING_INTERVAL_MS = 30_000;
 
-  private final LongSupplier clock;
+  /** When a suspect was admitted, and whether its place lapses after MAX_AGE_MS. */
+  private record Place(long since, boolean timed) {}
 
-  /** When each suspect was admitted. */
-  private final Map<Signal, Long> places = new HashMap<>();
+  private final LongSupplier clock;
+  private final Map<Signal, Place> places = new HashMap<>();
 
   private long returned;
 
@@ -51,8 +51,11 @@ final class Isolation {
     return lease.message.getAttempt() >= SUSPECT_ATTEMPT && lease.message.getLastError().isEmpty();
   }
 
-  /** Returns 0 if a suspect may run, and otherwise the delay of its release. */
-  synchronized long admit(Signal suspect) {
+  /**
+   * Returns 0 if a suspect may run, and otherwise the delay of its release. {@code maxAttempts} is
+   * 0 if attempts are unlimited.
+   */
+  synchronized long admit(Signal suspect, int attempt, int maxAttempts) {
     long now = clock.getAsLong();
     if (places.isEmpty() && now - active >= RESET_AFTER_MS) {
       returned = 0;
@@ -61,12 +64,14 @@ final class Isolation {
     places.keySet().removeIf(this::lapsed);
 
     if (places.size() >= allowed()) {
-      long age = now - Collections.min(places.values());
+      long age = now - places.values().stream().mapToLong(Place::since).min().orElseThrow();
       long spread = Threads.clamp(age, MIN_SPREAD_MS, MAX_SPREAD_MS);
       return ThreadLocalRandom.current().nextLong(MIN_DELAY_MS, spread);
     }
 
-    places.put(suspect, now);
+    // If every place lapsed, a culprit would join a long job on each attempt, and always kill it.
+    boolean last = maxAttempts > 0 && attempt >= maxAttempts;
+    places.put(suspect, new Place(now, attempt == SUSPECT_ATTEMPT && !last));
     return 0;
   }
 
@@ -101,6 +106,8 @@ final class Isolation {
 
   /** Returns whether a suspect no longer counts, although its handler may still run. */
   private boolean lapsed(Signal suspect) {
-    return suspect.cause() != null || clock.getAsLong() - places.get(suspect) >= MAX_AGE_MS;
+    Place place = places.get(suspect);
+    boolean expired = place.timed && clock.getAsLong() - place.since >= MAX_AGE_MS;
+    return suspect.cause() != null || expired;
   }
 }

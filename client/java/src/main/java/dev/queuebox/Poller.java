@@ -263,7 +263,10 @@ final class Poller {
         continue;
       }
 
-      long delayMs = client.isolation.admit(delivery.lease.signal);
+      Lease lease = delivery.lease;
+      long delayMs =
+          client.isolation.admit(
+              lease.signal, lease.message.getAttempt(), lease.message.getMaxAttempts());
       if (delayMs == 0) {
         admitted.add(delivery);
       } else {

@@ -8,6 +8,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 
 /** The limit on suspects (K19). The conformance scenarios cover its use in a worker. */
 class IsolationTest {
@@ -38,7 +40,7 @@ class IsolationTest {
               now += ageMs;
 
               var delays =
-                  LongStream.generate(() -> isolation.admit(suspect()))
+                  LongStream.generate(() -> isolation.admit(suspect(), 3, 5))
                       .limit(1000)
                       .summaryStatistics();
               assertTrue(delays.getMin() >= 1000 && delays.getMin() < 1000 + spreadMs / 10);
@@ -57,6 +59,31 @@ class IsolationTest {
     assertEquals(1, fill().size());
   }
 
+  @ParameterizedTest
+  @CsvSource({
+    "3, 4, false",
+    "3, 0, false",
+    "3, 3, true",
+    "4, 4, true",
+    "4, 5, true",
+    "20, 20, true",
+    "4, 0, true"
+  })
+  void longSuspectKeepsItsPlaceAfterTheThirdAttemptAndOnItsLast(
+      int attempt, int maxAttempts, boolean keeps) {
+    Signal running = suspect();
+    assertEquals(0, isolation.admit(running, attempt, maxAttempts));
+
+    now += 24 * 3_600_000;
+    assertEquals(keeps, isolation.occupied());
+    List<Signal> others = fill();
+    assertEquals(keeps, others.isEmpty());
+
+    running.raise(CancelCause.TIMEOUT);
+    others.forEach(other -> other.raise(CancelCause.TIMEOUT));
+    assertEquals(1, fill().size());
+  }
+
   private static Signal suspect() {
     return new Signal(Runnable::run);
   }
@@ -64,7 +91,7 @@ class IsolationTest {
   /** Admits suspects until one is refused. */
   private List<Signal> fill() {
     var admitted = new ArrayList<Signal>();
-    for (Signal next = suspect(); isolation.admit(next) == 0; next = suspect()) {
+    for (Signal next = suspect(); isolation.admit(next, 3, 5) == 0; next = suspect()) {
       admitted.add(next);
     }
     return admitted;
