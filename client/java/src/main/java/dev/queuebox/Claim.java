@@ -47,12 +47,19 @@ public final class Claim<T, R> extends Job<T> {
     return settle(new Settlement.DeadLetter(reasonCode, error));
   }
 
-  /** Returns the message to the queue without counting the attempt. */
+  /**
+   * Returns the message to the queue without counting the attempt. Without a delay, the message
+   * keeps its place and is delivered next. To let other messages go first, pass a delay to {@link
+   * #release(Duration)}.
+   */
   public Outcome release() {
     return release(Duration.ZERO);
   }
 
-  /** Releases the message and delays its next delivery. */
+  /**
+   * Releases the message and delays its next delivery. Any delay above zero puts it behind the
+   * waiting messages.
+   */
   public Outcome release(Duration delay) {
     return settle(new Settlement.Release(Arguments.millis("delay_ms", delay)));
   }

@@ -32,7 +32,8 @@ sealed interface Settlement {
         } else if (cause instanceof RetryAfterException e) {
           return new Retry(Errors.report(e.getMessage(), e, false), e.delay().toMillis());
         } else if (cause instanceof SnoozeException e) {
-          return new Release(e.delay().toMillis());
+          // Without a delay, the message would keep its place and run before the others (S20).
+          return new Release(Math.max(e.delay().toMillis(), 1));
         } else if (cause instanceof QueueBoxException e && e.invalidFollowUp) {
           return new DeadLetter(INVALID_FOLLOW_UP, Errors.report(e.toString(), e, false));
         }

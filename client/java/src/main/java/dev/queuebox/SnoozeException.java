@@ -8,7 +8,7 @@ public final class SnoozeException extends RuntimeException {
 
   private final long delayMs;
 
-  /** Postpones the message by zero to 10 years. */
+  /** Postpones the message by zero to 10 years. Even zero lets waiting messages go first. */
   public SnoozeException(Duration delay) {
     super("snoozed for " + delay);
     delayMs = Arguments.millis("delay_ms", delay);

@@ -38,6 +38,7 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 class WorkerTest {
@@ -627,6 +628,13 @@ class WorkerTest {
       client.queue(queue.name(), String.class).withSettings(settings).enqueue("a");
     }
     assertEquals(3, queue.claim(1, WAIT).get(0).maxAttempts());
+  }
+
+  @ParameterizedTest
+  @CsvSource({"0, 1", "1, 1", "999999, 1", "2000000, 2"})
+  void snoozeAlwaysHasADelay(long nanos, long delayMs) {
+    var snooze = new SnoozeException(Duration.ofNanos(nanos));
+    assertEquals(new Settlement.Release(delayMs), Settlement.forFailure(snooze));
   }
 
   @Test
