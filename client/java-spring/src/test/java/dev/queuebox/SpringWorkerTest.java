@@ -15,6 +15,11 @@ import dev.queuebox.spring.QueueBoxHandler;
 import dev.queuebox.spring.QueueBoxProperties;
 import dev.queuebox.spring.QueueBoxTemplate;
 import dev.queuebox.spring.QueueBoxWorker;
+import io.grpc.CallOptions;
+import io.grpc.Channel;
+import io.grpc.ClientCall;
+import io.grpc.ClientInterceptor;
+import io.grpc.MethodDescriptor;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.SQLException;
@@ -385,6 +390,35 @@ class SpringWorkerTest {
           () ->
               context.getBean(ApplicationAvailability.class).getLivenessState()
                   == LivenessState.BROKEN);
+      assertEquals("DOWN", health(context));
+      assertEquals(1, SpringApplication.exit(context));
+    }
+  }
+
+  @Test
+  void livenessIsBrokenAfterAnErrorInAThreadOfTheSdk() throws Exception {
+    var builder = apps.server.builder();
+    builder.interceptors =
+        List.of(
+            new ClientInterceptor() {
+              @Override
+              public <Q, A> ClientCall<Q, A> interceptCall(
+                  MethodDescriptor<Q, A> method, CallOptions options, Channel next) {
+                if ("BatchSettle".equals(method.getBareMethodName())) {
+                  throw new OutOfMemoryError("simulated");
+                }
+                return next.newCall(method, options);
+              }
+            });
+    apps.server.client.queue(queue, Line.class).enqueue(new Line(1));
+
+    try (var client = builder.connect();
+        var context =
+            apps.small(Echo.class, ApplicationAvailabilityBean.class)
+                .initializers(app -> app.getBeanFactory().registerSingleton("client", client))
+                .run("--queue=" + queue, "--spring.lifecycle.timeout-per-shutdown-phase=100ms")) {
+      var availability = context.getBean(ApplicationAvailability.class);
+      await(() -> availability.getLivenessState() == LivenessState.BROKEN);
       assertEquals("DOWN", health(context));
       assertEquals(1, SpringApplication.exit(context));
     }

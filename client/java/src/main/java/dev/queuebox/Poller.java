@@ -55,6 +55,7 @@ final class Poller {
 
   private final QueueBox client;
   private final Worker worker;
+  private final String name;
   private final ThreadPoolExecutor defaultPool = Threads.cachedPool("handler");
   private final Thread thread = Threads.daemons("poller").newThread(this::run);
   private final RateLimiter warnings = RateLimiter.create(0.1);
@@ -66,7 +67,7 @@ final class Poller {
    * Passes waiting jobs to the executor. A handler's own thread must not, because the executor may
    * block until that thread is free, or run the job on the caller's thread.
    */
-  private final ScheduledThreadPoolExecutor starter = Threads.eventLoop("starter");
+  private final ScheduledThreadPoolExecutor starter = Threads.eventLoop("starter", this::fail);
 
   /** Tells the poller's thread that there may be room for more messages. */
   private final Semaphore freed = new Semaphore(0);
@@ -91,6 +92,7 @@ final class Poller {
     this.client = client;
     this.worker = worker;
     this.queue = queue;
+    name = "queue " + queue;
     claimer = new Claimer(client, queue);
   }
 
@@ -145,13 +147,18 @@ final class Poller {
         dispatch(claim(Arguments.MAX_DURATION.toMillis()));
       }
     } catch (Throwable e) {
-      if (stop.cause() == null) {
-        worker.fail("queue " + queue, e);
-      }
+      fail(e);
     } finally {
       releaseWaiting(Long.MAX_VALUE);
       Threads.exitWhenIdle(starter);
       Threads.exitWhenIdle(defaultPool);
+    }
+  }
+
+  /** Stops the worker. The heap may be full, so this method must not allocate. */
+  private void fail(Throwable cause) {
+    if (!stopping()) {
+      worker.fail(name, cause);
     }
   }
 
@@ -312,7 +319,9 @@ final class Poller {
 
     try {
       dispatcher = Thread.currentThread();
-      (worker.executor == null ? defaultPool : worker.executor).execute(delivery);
+      // An error outside the handler would leave the job's slot occupied for good.
+      Runnable job = Threads.watched(delivery, this::fail);
+      (worker.executor == null ? defaultPool : worker.executor).execute(job);
       rejected = false;
     } catch (RuntimeException | OutOfMemoryError e) {
       if (retries > 0) {
@@ -355,6 +364,6 @@ final class Poller {
 
   @Override
   public String toString() {
-    return "queue " + queue + " (concurrency " + Math.max(concurrency, 1) + ")";
+    return name + " (concurrency " + Math.max(concurrency, 1) + ")";
   }
 }

@@ -42,13 +42,16 @@ public final class QueueBox implements AutoCloseable {
   /** All workers share it, because a crash ends them all. */
   final Isolation isolation = new Isolation(Threads::now);
 
+  /** What the renewer or the settler threw, or null. Either may have stalled for good since. */
+  volatile Throwable broken;
+
   private QueueBox(Builder options) {
     transport = new Transport(options);
     tracing = options.tracing;
     generateKeys = options.generateKeys;
     workerId = options.workerId == null ? defaultWorkerId() : options.workerId;
-    renewer = new Renewer(transport);
-    settler = new Settler(transport);
+    renewer = new Renewer(transport, e -> broken = e);
+    settler = new Settler(transport, e -> broken = e);
     declarer = new Declarer(transport);
     transactions = new Transactions(tracing, options.dialect, options.schema, options.recorder);
   }

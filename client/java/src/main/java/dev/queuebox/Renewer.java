@@ -29,14 +29,15 @@ final class Renewer {
   private static final long NEVER = Long.MAX_VALUE;
 
   private final Transport transport;
-  private final ScheduledThreadPoolExecutor loop = Threads.eventLoop("renewer");
+  private final ScheduledThreadPoolExecutor loop;
   private final Map<String, Lease> byToken = new ConcurrentHashMap<>();
   private HeartbeatStream stream;
   private Future<?> timer;
   private long wakeTime = NEVER;
 
-  Renewer(Transport transport) {
+  Renewer(Transport transport, Consumer<Throwable> onError) {
     this.transport = transport;
+    loop = Threads.eventLoop("renewer", onError);
   }
 
   void add(List<Lease> leases) {

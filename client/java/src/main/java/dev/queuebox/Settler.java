@@ -14,6 +14,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
 
 /**
  * Sends settlements on its own thread, so a handler's interrupt or gRPC context cannot abort them.
@@ -34,12 +35,13 @@ final class Settler {
       boolean unknown) {}
 
   private final Transport transport;
-  private final ScheduledThreadPoolExecutor loop = Threads.eventLoop("settler");
+  private final ScheduledThreadPoolExecutor loop;
   private final Queue<Pending> waiting = new ConcurrentLinkedQueue<>();
   private final AtomicBoolean busy = new AtomicBoolean();
 
-  Settler(Transport transport) {
+  Settler(Transport transport, Consumer<Throwable> onError) {
     this.transport = transport;
+    loop = Threads.eventLoop("settler", onError);
   }
 
   CompletableFuture<Outcome> submit(Lease lease, SettleItem item) {

@@ -3,12 +3,15 @@ package dev.queuebox;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import io.grpc.Status;
+import java.util.concurrent.ScheduledFuture;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
 
 /** Threads and monotonic time. All times in this package are in milliseconds. */
 final class Threads {
@@ -63,8 +66,33 @@ final class Threads {
         0, Integer.MAX_VALUE, 60_000, MILLISECONDS, new SynchronousQueue<>(), daemons(name));
   }
 
+  /** Returns a task that also passes whatever it throws to {@code onError}. */
+  static Runnable watched(Runnable task, Consumer<Throwable> onError) {
+    return () -> {
+      try {
+        task.run();
+      } catch (Throwable e) {
+        onError.accept(e);
+        throw e;
+      }
+    };
+  }
+
   static ScheduledThreadPoolExecutor eventLoop(String name) {
-    var loop = new ScheduledThreadPoolExecutor(1, daemons(name));
+    return eventLoop(name, error -> {});
+  }
+
+  /** Returns one thread. It reports what a task throws, which the task's future would hide. */
+  static ScheduledThreadPoolExecutor eventLoop(String name, Consumer<Throwable> onError) {
+    // A full heap can also end the thread between tasks, and keep the pool from replacing it.
+    ThreadFactory threads = daemons(name);
+    var loop =
+        new ScheduledThreadPoolExecutor(1, work -> threads.newThread(watched(work, onError))) {
+          @Override // execute also calls this method.
+          public ScheduledFuture<?> schedule(Runnable task, long delay, TimeUnit unit) {
+            return super.schedule(watched(task, onError), delay, unit);
+          }
+        };
     loop.setRemoveOnCancelPolicy(true);
     return loop;
   }

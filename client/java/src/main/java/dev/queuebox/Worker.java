@@ -24,7 +24,8 @@ import org.slf4j.LoggerFactory;
  * #run} or {@link #start} once. Configuring a started worker throws {@link IllegalStateException}.
  *
  * <p>A worker outlives server outages and handler failures. It stops by itself only after a
- * permanent error, such as a denied permission.
+ * permanent error, such as a denied permission or an {@link OutOfMemoryError} in the SDK's own
+ * code.
  */
 public final class Worker implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(Worker.class);
@@ -42,8 +43,13 @@ public final class Worker implements AutoCloseable {
   private final CountDownLatch stopRequested = new CountDownLatch(1);
   private final CountDownLatch stopped = new CountDownLatch(1);
   private volatile QueueBoxException failure;
-  private volatile Thread failureCallback;
   private boolean started;
+
+  // These exist in advance, because the heap may be full when the worker fails.
+  private final Thread failureCallback =
+      new Thread(() -> onFailure.accept(failure), "queuebox-failure");
+  private final QueueBoxException outOfMemory =
+      Errors.local(Status.Code.INTERNAL, "", "the worker ran out of memory; restart the process");
 
   // Only the supervisor's thread uses these fields.
   private boolean reportedStuck;
@@ -51,6 +57,7 @@ public final class Worker implements AutoCloseable {
 
   Worker(QueueBox client) {
     this.client = client;
+    failureCallback.setDaemon(false);
   }
 
   /**
@@ -304,8 +311,11 @@ public final class Worker implements AutoCloseable {
 
   /** Stops claiming and returns whether the worker was started. */
   synchronized boolean requestStop() {
-    pollers.forEach(Poller::stop);
-    stopRequested.countDown();
+    try {
+      pollers.forEach(Poller::stop);
+    } finally {
+      stopRequested.countDown();
+    }
     return started;
   }
 
@@ -350,27 +360,33 @@ public final class Worker implements AutoCloseable {
     return poller;
   }
 
+  /** Records the failure and stops the worker, even if describing or logging the cause throws. */
   synchronized void fail(String source, Throwable cause) {
-    if (failure == null) {
-      var error =
-          cause instanceof QueueBoxException e
-              ? new QueueBoxException(
-                  e.code(), e.reason(), source + ": " + e.getMessage(), e.metadata(), e)
-              : new QueueBoxException(
-                  Status.Code.INTERNAL,
-                  "",
-                  source + ": " + Errors.describe(cause),
-                  Map.of(),
-                  cause);
+    if (failure != null) {
+      return;
+    }
+
+    QueueBoxException error = outOfMemory;
+    try {
+      error = describe(source, cause);
       log.error(
           "worker {} is stopping after a permanent error: {}", client.workerId, error.toString());
-
-      failureCallback = new Thread(() -> onFailure.accept(error), "queuebox-failure");
-      failureCallback.setDaemon(false);
+    } finally {
       failure = error;
-      failureCallback.start();
+      try {
+        failureCallback.start();
+      } finally {
+        requestStop();
+      }
     }
-    requestStop();
+  }
+
+  private static QueueBoxException describe(String source, Throwable cause) {
+    return cause instanceof QueueBoxException e
+        ? new QueueBoxException(
+            e.code(), e.reason(), source + ": " + e.getMessage(), e.metadata(), e)
+        : new QueueBoxException(
+            Status.Code.INTERNAL, "", source + ": " + Errors.describe(cause), Map.of(), cause);
   }
 
   private Stream<Delivery> deliveries() {
@@ -381,6 +397,7 @@ public final class Worker implements AutoCloseable {
    * Enforces handler timeouts and then stops the worker (K7). One scan replaces a timer per job.
    */
   private void supervise() {
+    String source = "supervisor"; // The first use of a literal allocates, so a full heap fails it.
     try {
       if (stopRequested.getCount() > 0) {
         pollers.forEach(Poller::start);
@@ -390,6 +407,9 @@ public final class Worker implements AutoCloseable {
       while (!Uninterruptibles.awaitUninterruptibly(stopRequested, intervalMs, MILLISECONDS)) {
         deliveries().forEach(Delivery::checkTimeout);
         reportStuck();
+        if (client.broken != null) {
+          fail("renewal or settlement", client.broken);
+        }
       }
 
       long start = Threads.now();
@@ -406,7 +426,7 @@ public final class Worker implements AutoCloseable {
       awaitDeliveries(start + stopTimeoutMs, Delivery::unsettled);
       log.info("worker {} stopped", client.workerId);
     } catch (RuntimeException | Error e) {
-      fail("supervisor", e);
+      fail(source, e);
     } finally {
       client.workers.remove(this);
       stopped.countDown();
