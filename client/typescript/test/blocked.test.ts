@@ -131,30 +131,30 @@ test("after a missed turn, a suspect waits only while no other suspect runs", (t
 
   const silent = { callOnce: () => new Promise(() => {}), emit() {} } as never;
   const leases = new Leases(silent, silent);
-  const deliver = () => {
-    const message = { attempt: 3, lastError: "", attributes: {} };
+  const deliver = (messageId: string) => {
+    const message = { messageId, attempt: 3, lastError: "", attributes: {} };
     const claimed = { message, leaseRemainingMs: 60_000n } as never;
     const lease = leases.add(claimed, { timeoutMs: Infinity, isolating: true } as never, now);
     lease.renewAt = Infinity;
     return lease;
   };
 
-  const first = deliver();
+  const first = [deliver("a"), deliver("b")];
   passSecond();
-  assert.equal(first.forced?.type, "release");
+  assert.ok(first.every((lease) => lease.forced?.type === "release"));
 
-  const [second, third] = [deliver(), deliver()];
+  const [a, b, other] = [deliver("a"), deliver("b"), deliver("other")];
   passSecond();
-  assert.deepEqual([second.state, third.state], ["held", "held"]);
+  assert.deepEqual([a.state, b.state, other.forced?.type], ["held", "held", "release"]);
 
-  leases.apply(second.key, { type: "started", timeoutMs: Infinity });
+  leases.apply(a.key, { type: "started", timeoutMs: Infinity });
   passSecond();
-  assert.deepEqual([second.state, third.forced?.type], ["held", "release"]);
+  assert.deepEqual([a.state, b.forced?.type], ["held", "release"]);
 
-  leases.apply(second.key, { type: "abandon" });
-  const fourth = deliver();
+  leases.apply(a.key, { type: "abandon" });
+  const again = deliver("b");
   passSecond();
-  assert.equal(fourth.forced?.type, "release");
+  assert.equal(again.forced?.type, "release");
 });
 
 test("clean up", cleanUp);

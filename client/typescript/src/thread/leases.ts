@@ -23,10 +23,10 @@ export class Leases implements HeartbeatListener {
   readonly #leases = new Map<number, Lease>();
   readonly #runningSuspects = new Set<Lease>();
   /**
-   * True from when a suspect misses its turn while no other runs, until one starts. Ordinary handlers
-   * may block the event loop at every delivery, so the next suspects must wait for them.
+   * The ids of the suspects that have missed a turn while no other ran. Ordinary handlers may block
+   * the event loop at every delivery, so the next delivery must wait for them.
    */
-  #suspectMissedTurn = false;
+  readonly #missedTurns = new Set<string>();
   readonly #settler: Settler;
   readonly #transactions: TransactionRenewer;
   #heartbeat: Heartbeat | undefined;
@@ -47,7 +47,8 @@ export class Leases implements HeartbeatListener {
   /** Starts renewing a claim. `sentAt` is when its request was sent. */
   add(claimed: pb.ClaimedMessage, params: ClaimParams, sentAt: number, turn?: Turn): Lease {
     const lease = new Lease(this.#nextKey++, claimed, params, sentAt, turn);
-    lease.patient = lease.suspect && this.#suspectMissedTurn && !params.prefetching;
+    lease.patient =
+      lease.suspect && !params.prefetching && this.#missedTurns.delete(lease.messageId);
     this.#leases.set(lease.key, lease);
     this.#schedule(lease.dueAt);
     return lease;
@@ -59,11 +60,7 @@ export class Leases implements HeartbeatListener {
 
     switch (command.type) {
       case "started":
-        if (lease.suspect) {
-          this.#runningSuspects.add(lease);
-          this.#suspectMissedTurn = false;
-        }
-
+        if (lease.suspect) this.#runningSuspects.add(lease);
         lease.started = true;
         lease.turnEndsAt = Infinity;
         lease.timeoutMs = command.timeoutMs;
@@ -212,7 +209,7 @@ export class Leases implements HeartbeatListener {
 
   /** Releases a message whose handler has not started in time. */
   #takeBack(lease: Lease): void {
-    if (lease.suspect && this.#runningSuspects.size === 0) this.#suspectMissedTurn = true;
+    if (lease.suspect && this.#runningSuspects.size === 0) this.#missedTurns.add(lease.messageId);
     const delayMs = lease.suspect ? releaseDelayMs() : undefined;
     this.#force(lease, "timeout", { type: "release", delayMs });
   }
