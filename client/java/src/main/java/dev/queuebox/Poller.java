@@ -237,7 +237,8 @@ final class Poller {
 
     if (!waiting.isEmpty()) {
       long now = Threads.now();
-      client.settler.pause(Prefetch.MAX_TURN_WAIT_MS).thenRun(() -> releaseWaiting(now));
+      Runnable release = Threads.watched(() -> releaseWaiting(now), this::fail);
+      client.settler.pause(Prefetch.MAX_TURN_WAIT_MS).thenRun(release);
     }
   }
 

@@ -399,7 +399,7 @@ public final class Worker implements AutoCloseable {
   private void supervise() {
     String source = "supervisor"; // The first use of a literal allocates, so a full heap fails it.
     try {
-      if (stopRequested.getCount() > 0) {
+      if (stopRequested.getCount() > 0 && client.broken == null) {
         pollers.forEach(Poller::start);
       }
 
