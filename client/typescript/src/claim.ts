@@ -35,7 +35,7 @@ export interface Claim<Data = unknown, Result = unknown> extends Job<Data> {
   deadLetter(code: string, error?: unknown): Promise<SettleOutcome>;
   /**
    * Returns the message to its queue without counting the attempt. Without a delay, the message keeps
-   * its place and is delivered next, so pass a delay to let other messages go first.
+   * its place, so the next claim is likely to return it. Pass a delay to let other messages go first.
    */
   release(options?: { delayMs?: number }): Promise<SettleOutcome>;
 }

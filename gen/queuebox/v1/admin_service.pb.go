@@ -2175,7 +2175,8 @@ type GetQueueStatsResponse struct {
 	CompletedCount int64 `protobuf:"varint,5,opt,name=completed_count,json=completedCount,proto3" json:"completed_count,omitempty"`
 	// Dead messages that are still retained.
 	DeadCount int64 `protobuf:"varint,6,opt,name=dead_count,json=deadCount,proto3" json:"dead_count,omitempty"`
-	// Longest time that any ready message has been claimable, in milliseconds.
+	// Longest time that any ready message has been claimable, in milliseconds. After a Release without
+	// a delay, this and oldest_due_age_ms include the interrupted run.
 	OldestReadyAgeMs int64 `protobuf:"varint,7,opt,name=oldest_ready_age_ms,json=oldestReadyAgeMs,proto3" json:"oldest_ready_age_ms,omitempty"`
 	// Number of claim requests waiting for a message on the replica that serves this call.
 	WaitingClaims int32 `protobuf:"varint,8,opt,name=waiting_claims,json=waitingClaims,proto3" json:"waiting_claims,omitempty"`

@@ -33,7 +33,8 @@ func newQueueGauges(dg *Diagnoser) *queueGauges {
 			"[STABLE] Messages that are `ready` (the backlog), `scheduled`, `retrying`, `blocked`, `running`, "+
 				"`lease-expired` (not yet claimed again) or `dead`. Completed messages are not counted.", "queue", "status"),
 		oldest: desc("queuebox_queue_oldest_ready_age_seconds",
-			"[STABLE] How long the oldest ready message had been ready at the last count, or 0.", "queue"),
+			"[STABLE] How long the oldest ready message had been ready at the last count, or 0. After a release "+
+				"without a delay, this includes the interrupted run.", "queue"),
 		estimated: desc("queuebox_queue_messages_estimated",
 			"[STABLE] 1 if any of the queue's message counts is an estimate. They are exact below 10,000 unfinished "+
 				"and 10,000 dead messages.", "queue"),

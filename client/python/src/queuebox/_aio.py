@@ -352,7 +352,7 @@ class AsyncHandle(BaseHandle[T]):
     async def release(self, *, delay: Duration = 0) -> None:
         """Returns the message to the queue without counting the attempt.
 
-        Without a delay, the message keeps its place and is delivered next. Pass a delay to let
-        other messages go first.
+        Without a delay, the message keeps its place, so the next claim is likely to return it.
+        Pass a delay to let other messages go first.
         """
         await wrap_future(self._release(delay))

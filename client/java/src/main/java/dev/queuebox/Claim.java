@@ -49,8 +49,8 @@ public final class Claim<T, R> extends Job<T> {
 
   /**
    * Returns the message to the queue without counting the attempt. Without a delay, the message
-   * keeps its place and is delivered next. To let other messages go first, pass a delay to {@link
-   * #release(Duration)}.
+   * keeps its place, so the next claim is likely to return it. To let other messages go first, pass
+   * a delay to {@link #release(Duration)}.
    */
   public Outcome release() {
     return release(Duration.ZERO);
