@@ -1,9 +1,11 @@
 import type { AsyncResource } from "node:async_hooks";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
+import { sharedNow } from "./async.js";
 import type { Client } from "./client.js";
 import { declareQueue, type QueueSettings } from "./declare.js";
 import { errorReport, errorText, type Status } from "./errors.js";
+import { Gather } from "./gather.js";
 import type { Handle } from "./handle.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { Isolation, isSuspect } from "./isolation.js";
@@ -66,6 +68,7 @@ export class Consumer {
   readonly #options: HandlerOptions = {};
   #settings: QueueSettings | undefined;
   #prefetch: Prefetch | undefined;
+  readonly #gather = new Gather(() => this.#room());
   #onFree = () => {};
   /** Starts as many waiting messages as there are free slots. */
   #startWaiting = () => {};
@@ -143,9 +146,6 @@ export class Consumer {
     };
 
     this.#prefetch = new Prefetch(this.concurrency, prefetch, isolation);
-    const room = () =>
-      this.#prefetch!.room(this.handles.size - this.#settling.size, this.#settling.size);
-
     this.#startWaiting = () => {
       // After a stop, every waiting message goes to #occupySlot, which releases it.
       const free = signal.aborted ? Infinity : this.concurrency - this.#busy.size;
@@ -157,16 +157,24 @@ export class Consumer {
     signal.addEventListener("abort", this.#startWaiting);
 
     while (!signal.aborted) {
-      while (room().count === 0) await this.#slotFreed();
+      while (this.#room().count === 0) await this.#slotFreed();
+      await this.#gather.wait(() => this.#slotFreed(), signal);
       // Let the other handlers of a batch finish too, so that they share one large claim.
       await nextTurn();
-      const { count: maxMessages, prefetching } = room();
+      const { count: maxMessages, prefetching } = this.#room();
       if (maxMessages === 0) continue;
 
       const waitMs = prefetching ? allowanceWindowMs : Infinity;
       const request = { ...params, maxMessages, waitMs, prefetching, probe: !this.answered };
-      this.#receive(await this.client.thread.claim(request, signal, onHealth));
+      const sentAt = sharedNow();
+      const handles = await this.client.thread.claim(request, signal, onHealth);
+      this.#gather.recordClaim(handles.length === maxMessages, sharedNow() - sentAt);
+      this.#receive(handles);
     }
+  }
+
+  #room() {
+    return this.#prefetch!.room(this.handles.size - this.#settling.size, this.#settling.size);
   }
 
   /** Lines up the messages of one claim, except for the suspects that must wait (K19). */
@@ -271,6 +279,7 @@ export class Consumer {
     if (isSuspect(handle)) isolation.warn(handle);
     running.add(key);
     this.running++;
+    const startedAt = sharedNow();
     const { kind, action, thrown } = await execute(
       task.payloads,
       handler,
@@ -288,6 +297,7 @@ export class Consumer {
 
     this.#settling.add(handle);
     this.#prefetch?.recordReturn();
+    this.#gather.handlerMs = sharedNow() - startedAt;
     this.#freeSlot(handle);
 
     if (kind === "undecodable") {
