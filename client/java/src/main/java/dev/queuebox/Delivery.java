@@ -66,7 +66,9 @@ final class Delivery implements Runnable {
       startTime = Threads.now();
       try (var span = client.tracing.startProcess(lease.message)) {
         running = true;
+        long began = System.nanoTime();
         Route.Result result = route.invoke(lease);
+        poller.gather.handlerNanos = System.nanoTime() - began;
         running = false;
         client.running.remove(lease.id());
         leave(true);

@@ -1,7 +1,6 @@
 package dev.queuebox;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
-import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import com.google.common.util.concurrent.RateLimiter;
 import dev.queuebox.v1.DeclareQueueRequest;
@@ -43,6 +42,7 @@ final class Poller {
   final Map<String, Long> timeoutsMs = new HashMap<>();
 
   final Claimer claimer;
+  final Gather gather = new Gather();
 
   /** What to declare before the first claim, or null. */
   DeclareQueueRequest settings;
@@ -187,7 +187,11 @@ final class Poller {
     try {
       Prefetch.Room room = awaitRoom();
       long limitMs = room.prefetching() ? Prefetch.ALLOWANCE_WINDOW_MS : waitMs;
-      return claimer.claim(room.count(), worker.leaseMs, limitMs, Long.MAX_VALUE);
+
+      long sent = System.nanoTime();
+      List<Lease> leases = claimer.claim(room.count(), worker.leaseMs, limitMs, Long.MAX_VALUE);
+      gather.recordClaim(leases.size() == room.count(), System.nanoTime() - sent, room().count());
+      return leases;
     } finally {
       stop.detach();
     }
@@ -195,21 +199,13 @@ final class Poller {
 
   private Prefetch.Room awaitRoom() throws InterruptedException {
     freed.drainPermits();
-    Prefetch.Room room = room();
-    while (room.count() == 0) {
+    while (room().count() == 0) {
       freed.acquire();
-      room = room();
     }
+    gather.await(freed, this::room);
 
-    // Slots become free in bursts. Wait briefly for half of them, to avoid many small claims.
-    int half = Math.min(concurrency, Arguments.MAX_BATCH) / 2;
-    long end = System.nanoTime() + MILLISECONDS.toNanos(1);
-    while (!room.prefetching()
-        && room.count() <= half
-        && freed.tryAcquire(end - System.nanoTime(), NANOSECONDS)) {
-      room = room();
-    }
     // The allowance may have ended meanwhile.
+    Prefetch.Room room = room();
     return room.count() > 0 ? room : awaitRoom();
   }
 
