@@ -34,10 +34,13 @@ class GatherTest {
   void waitsAtMostAsLongAsTheClaimAndNeverOverFiveMilliseconds(long claimMs, long limitMs)
       throws InterruptedException {
     claimed(8, true, claimMs, 1);
+    long began = System.nanoTime();
     await(3, false);
+    long elapsed = System.nanoTime() - began;
 
+    long limit = MILLISECONDS.toNanos(limitMs);
     assertEquals(3, waits.size());
-    assertTrue(waits.stream().allMatch(nanos -> nanos <= MILLISECONDS.toNanos(limitMs)));
+    assertTrue(waits.stream().allMatch(nanos -> nanos <= limit && nanos >= limit - elapsed));
   }
 
   @ParameterizedTest(name = "{0}")
