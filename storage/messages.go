@@ -479,7 +479,7 @@ type Settlement struct {
 	FollowUps []NewMessage
 }
 
-// KeepsPlace reports whether s is a release that leaves the message's ready time unchanged (S20). A
+// KeepsPlace reports whether s is a release that leaves the message's ready time unchanged. A
 // store MUST still use the clock for the member of a group, and if the ready time is after it.
 func (s *Settlement) KeepsPlace() bool {
 	return s.Action == ActionRelease && s.Delay <= 0 && s.Error == ""
