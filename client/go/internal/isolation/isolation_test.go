@@ -112,8 +112,13 @@ func TestLimit_LongSuspectKeepsItsPlaceAfterTheThirdAttemptAndOnItsLast(t *testi
 		attempt, maxAttempts int32
 		keeps                bool
 	}{
-		{3, 4, false}, {3, 0, false},
-		{3, 3, true}, {4, 4, true}, {4, 5, true}, {20, 20, true}, {4, 0, true},
+		{3, 4, false},
+		{3, 0, false},
+		{3, 3, true},
+		{4, 4, true},
+		{4, 5, true},
+		{20, 20, true},
+		{4, 0, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var l Limit
