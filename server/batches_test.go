@@ -46,7 +46,7 @@ func TestBatches_CallbackFollowsItsBatch(t *testing.T) {
 		c.refuses("BATCH_CLOSED follow_ups[0].batch_key", "admin", "Complete", `{%s, "follow_ups": [%s]}`, claim, batch)
 
 		for range 2 {
-			require.JSONEq(t, `{"completedCount": "2", "deadCount": "1", "released": true}`, counts(c.call("producer", "ReleaseBatch", batch)))
+			require.JSONEq(t, `{"completedCount": "2", "deadCount": "1", "released": true}`, counts(c.call("producer", "AcceptBatchFailures", batch)))
 		}
 		m, _ = c.take()
 		require.Equal(t, "true", m.text("requireSuccess"))
@@ -75,7 +75,7 @@ func TestBatches_CancelledBatchRunsNoCallback(t *testing.T) {
 		require.JSONEq(t, `{"completedCount": "1", "cancelledCount": "2", "cancelled": true}`, counts(c.call("producer", "GetBatch", batch)))
 		require.Equal(t, "MESSAGE_STATE_CANCELLED", c.call("observer", "GetMessage", `{$q, "message_id": %q}`, callback).text("message.state"))
 		require.Empty(t, c.call("worker", "Claim", `{$q}`).text("messages"))
-		c.refuses("BATCH_CLOSED", "producer", "ReleaseBatch", batch)
+		c.refuses("BATCH_CLOSED", "producer", "AcceptBatchFailures", batch)
 		c.refuses("BATCH_CLOSED after_batch", "producer", "Enqueue", `{$q, "after_batch": "b", "batch_key": "outer"}`)
 
 		// The batch of the same name in the other queue is another one.

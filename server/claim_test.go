@@ -130,11 +130,11 @@ func TestClaim_CancelledClaimIsUnclaimed(t *testing.T) {
 	h.eventually("the unclaim is counted", func() bool { return h.metric(`queuebox_unclaims_total{result="unclaimed"} 1`) })
 }
 
-func TestClaim_TooManyWaitersAreRefused(t *testing.T) {
+func TestClaim_WaitersOverTheLimitAreRefused(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxWaiters = 1 })
 	h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	_, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q"})
-	require.Positive(t, requireReason(t, err, codes.ResourceExhausted, "TOO_MANY_WAITERS").retry)
+	require.Positive(t, requireReason(t, err, codes.ResourceExhausted, "OVERLOADED").retry)
 }
 
 // Rules: C13

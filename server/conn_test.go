@@ -36,5 +36,5 @@ func TestConn_SlowStreamLeavesItsConnectionOpen(t *testing.T) {
 		_, err = slow.Recv()
 	}
 	neighbor.beat()
-	requireReason(t, err, codes.ResourceExhausted, "TOO_MANY_WAITERS")
+	requireReason(t, err, codes.ResourceExhausted, "OVERLOADED")
 }

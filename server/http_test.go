@@ -414,7 +414,7 @@ func TestHTTP_ConnectionLimits(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxClientConnections = 1 })
 	claim := h.waitingClaim()
 	got := h.post(infoPath, `{}`)
-	require.Equal(t, []any{429, "TOO_MANY_WAITERS", "1"}, []any{got.status, got.Reason, got.header.Get("Retry-After")})
+	require.Equal(t, []any{429, "OVERLOADED", "1"}, []any{got.status, got.Reason, got.header.Get("Retry-After")})
 
 	// Silent connections displace each other, but not the claim.
 	silent := make([]net.Conn, 257)

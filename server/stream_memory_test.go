@@ -54,7 +54,7 @@ func TestStreamMemory_UnreadStreamsShareMemoryLimit(t *testing.T) {
 		peak = max(peak, used)
 	}
 	// A stream on that connection is served too. The first lease may have expired by now.
-	h.releaseOnClose(h.ctx(), h.claim())
+	h.expireOnClose(h.ctx(), h.claim())
 	require.LessOrEqual(t, peak, int64(limit/2)+256<<10, "concurrent requests stay within the connection's share")
 	cancel()
 	h.eventually("all memory is released", func() bool {

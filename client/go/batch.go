@@ -76,13 +76,13 @@ func (c *Client) CancelBatch(ctx context.Context, queue, key string) (CancelledB
 	}
 }
 
-// ReleaseBatch stops the dead and cancelled members of a batch from holding the callbacks that have
+// AcceptBatchFailures stops the dead and cancelled members of a batch from holding the callbacks that have
 // RequireSuccess. The callbacks still wait for the unfinished members.
-func (c *Client) ReleaseBatch(ctx context.Context, queue, key string) (Batch, error) {
+func (c *Client) AcceptBatchFailures(ctx context.Context, queue, key string) (Batch, error) {
 	if v := checkBatch(queue, key); v != nil {
-		return Batch{}, v.err("release batch")
+		return Batch{}, v.err("accept batch failures")
 	}
-	resp, err := produce(ctx, c, "release batch", retryAlways, c.producer.ReleaseBatch, &queueboxv1.ReleaseBatchRequest{Queue: queue, BatchKey: key})
+	resp, err := produce(ctx, c, "accept batch failures", retryAlways, c.producer.AcceptBatchFailures, &queueboxv1.AcceptBatchFailuresRequest{Queue: queue, BatchKey: key})
 	return batchOf(resp.GetBatch()), err
 }
 
@@ -96,9 +96,9 @@ func (q *Queue[T]) CancelBatch(ctx context.Context, key string) (CancelledBatch,
 	return q.client.CancelBatch(ctx, q.name, key)
 }
 
-// ReleaseBatch accepts the failures of a batch whose home is q. See [Client.ReleaseBatch].
-func (q *Queue[T]) ReleaseBatch(ctx context.Context, key string) (Batch, error) {
-	return q.client.ReleaseBatch(ctx, q.name, key)
+// AcceptBatchFailures accepts the failures of a batch whose home is q. See [Client.AcceptBatchFailures].
+func (q *Queue[T]) AcceptBatchFailures(ctx context.Context, key string) (Batch, error) {
+	return q.client.AcceptBatchFailures(ctx, q.name, key)
 }
 
 func checkBatch(queue, key string) *violation {

@@ -151,8 +151,8 @@ func (h *Handle) saved(req *queueboxv1.RenewRequest, resp *queueboxv1.RenewRespo
 		h.requestCancel()
 	}
 
-	if r.heartbeat.releaseOnClose {
-		// ReleaseOnClose ends only the leases that were last renewed on the stream (T3).
+	if r.heartbeat.expireOnClose {
+		// ExpireOnClose ends only the leases that were last renewed on the stream (T3).
 		h.renewAt = now()
 		r.signal()
 	}

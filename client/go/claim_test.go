@@ -22,12 +22,12 @@ func claimIDs(calls []call) []string {
 }
 
 func TestClaim_RetryReusesClaimID(t *testing.T) {
-	errTooMany := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
+	errOverloaded := failure(t, codes.ResourceExhausted, ReasonOverloaded, nil)
 	for name, lose := range map[string]func(f *fake, ctx context.Context) error{
-		"unavailable":      func(*fake, context.Context) error { return errDown },
-		"connection":       func(f *fake, _ context.Context) error { f.disconnect(); return errDown },
-		"no response":      func(_ *fake, ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
-		"too many waiters": func(*fake, context.Context) error { return errTooMany },
+		"unavailable": func(*fake, context.Context) error { return errDown },
+		"connection":  func(f *fake, _ context.Context) error { f.disconnect(); return errDown },
+		"no response": func(_ *fake, ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
+		"overloaded":  func(*fake, context.Context) error { return errOverloaded },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFake(t, func(t *testing.T, f *fake, c *Client) {

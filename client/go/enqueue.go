@@ -62,7 +62,7 @@ type NewMessage struct {
 	// or membership of the same batch.
 	AfterBatch string
 	// RequireSuccess makes dead and cancelled members of AfterBatch hold the callback too. See
-	// [Client.ReleaseBatch].
+	// [Client.AcceptBatchFailures].
 	RequireSuccess bool
 	// LeaveGroup keeps a follow-up out of the completed message's group. It excludes GroupKey.
 	LeaveGroup bool

@@ -104,7 +104,7 @@ const (
 	ReasonIdempotencyKeyReused Reason = "IDEMPOTENCY_KEY_REUSED"
 	ReasonPayloadTooLarge      Reason = "PAYLOAD_TOO_LARGE"
 	ReasonLeaseOutOfRange      Reason = "LEASE_OUT_OF_RANGE"
-	ReasonTooManyWaiters       Reason = "TOO_MANY_WAITERS"
+	ReasonOverloaded           Reason = "OVERLOADED"
 	ReasonQueueFull            Reason = "QUEUE_FULL"
 	ReasonPrincipalLimit       Reason = "PRINCIPAL_LIMIT"
 	ReasonStorageUnavailable   Reason = "STORAGE_UNAVAILABLE"

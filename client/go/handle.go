@@ -94,7 +94,7 @@ type Handle struct {
 	// claim on which work has not started, and is zero afterward. handleState explains both.
 	deadline  time.Time
 	confirmBy time.Time
-	// mustRenew makes confirm wait for the first renewal, without which ReleaseOnClose would not
+	// mustRenew makes confirm wait for the first renewal, without which ExpireOnClose would not
 	// apply to the claim (T3).
 	mustRenew bool
 	// stream is the Heartbeat stream that took the latest renewal, or nil if none did. The server
@@ -137,7 +137,7 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 		renewer:   r,
 		lease:     max(remaining, wanted),
 		deadline:  asked.Add(remaining),
-		mustRenew: r.heartbeat.releaseOnClose,
+		mustRenew: r.heartbeat.expireOnClose,
 	}
 	h.confirmBy = received.Add(h.lease)
 

@@ -13,8 +13,8 @@ import (
 // heartbeat sends renewals on a Heartbeat stream, and passes the stream's signals to the renewers.
 // The first renewal opens the stream, and the next one after its end opens another.
 type heartbeat struct {
-	client         *Client
-	releaseOnClose bool
+	client        *Client
+	expireOnClose bool
 	// renewers returns the renewers that use this heartbeat.
 	renewers func() []*renewer
 	warning  sync.Once
@@ -61,7 +61,7 @@ func (b *heartbeat) renew(ctx context.Context, req *queueboxv1.BatchRenewRequest
 		case results := <-x.results:
 			return results, used, nil
 		case <-ctx.Done():
-			if !b.releaseOnClose { // with ReleaseOnClose, closing the stream would end the leases
+			if !b.expireOnClose { // with ExpireOnClose, closing the stream would end the leases
 				s.cancel()
 			}
 			return nil, used, ctx.Err()
@@ -72,7 +72,7 @@ func (b *heartbeat) renew(ctx context.Context, req *queueboxv1.BatchRenewRequest
 	}
 
 	resp, err := b.client.worker.BatchRenew(ctx, req)
-	if err == nil && b.releaseOnClose {
+	if err == nil && b.expireOnClose {
 		b.warning.Do(func() {
 			b.client.logger.WarnContext(ctx, "renewed outside the Heartbeat stream; until it works, a crash leaves leases to expire", "queue", req.GetQueue())
 		})
@@ -122,10 +122,10 @@ func (b *heartbeat) serve(ctx context.Context, s *heartbeatStream) {
 	x := exchange{results: make(chan []*queueboxv1.RenewResult, 1)}
 	for sequence := int64(1); ; sequence++ {
 		err := wire.Send(&queueboxv1.HeartbeatRequest{
-			Sequence:       sequence,
-			Queue:          x.req.GetQueue(),
-			Renewals:       x.req.GetItems(),
-			ReleaseOnClose: b.releaseOnClose,
+			Sequence:      sequence,
+			Queue:         x.req.GetQueue(),
+			Renewals:      x.req.GetItems(),
+			ExpireOnClose: b.expireOnClose,
 		})
 		if err != nil {
 			return

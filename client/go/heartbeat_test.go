@@ -150,8 +150,8 @@ func TestHeartbeat_LeasesAreRenewedWhereNoStreamPasses(t *testing.T) {
 			return status.Error(codes.Unavailable, "cut")
 		},
 	} {
-		for _, releaseOnClose := range []bool{false, true} {
-			t.Run(name+"/"+strconv.FormatBool(releaseOnClose), func(t *testing.T) {
+		for _, expireOnClose := range []bool{false, true} {
+			t.Run(name+"/"+strconv.FormatBool(expireOnClose), func(t *testing.T) {
 				withFake(t, func(t *testing.T, f *fake, c *Client) {
 					var healed atomic.Bool
 					f.onHeartbeat = func(_ int, stream heartbeatServer) (bool, error) {
@@ -162,7 +162,7 @@ func TestHeartbeat_LeasesAreRenewedWhereNoStreamPasses(t *testing.T) {
 					}
 					f.setLease(3 * time.Second)
 					f.put(1)
-					w := runWorker(t, c, WorkerConfig{ReleaseOnClose: releaseOnClose}, sleepFor(2*time.Minute))
+					w := runWorker(t, c, WorkerConfig{ExpireOnClose: expireOnClose}, sleepFor(2*time.Minute))
 					time.Sleep(time.Minute)
 					opened := len(f.seen("heartbeat"))
 					healed.Store(true)
@@ -188,7 +188,7 @@ func sleepFor(d time.Duration) Handler {
 // Closing the stream would end the lease, so not even a renewal that times out may close it.
 //
 // Rules: T3
-func TestHeartbeat_ReleaseOnCloseHoldsOneStreamFromStartToStop(t *testing.T) {
+func TestHeartbeat_ExpireOnCloseHoldsOneStreamFromStartToStop(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(_ context.Context, n int, _ *queueboxv1.BatchRenewRequest) (_ *queueboxv1.BatchRenewResponse, _ error) {
 			if n == 1 {
@@ -198,7 +198,7 @@ func TestHeartbeat_ReleaseOnCloseHoldsOneStreamFromStartToStop(t *testing.T) {
 		}
 		f.put(1)
 		var atStart []call
-		w := runWorker(t, c, WorkerConfig{ReleaseOnClose: true, StopTimeout: time.Hour}, func(ctx context.Context, h *Handle) error {
+		w := runWorker(t, c, WorkerConfig{ExpireOnClose: true, StopTimeout: time.Hour}, func(ctx context.Context, h *Handle) error {
 			atStart = f.seen("streamed")
 			return sleepFor(time.Minute)(ctx, h)
 		})
@@ -207,7 +207,7 @@ func TestHeartbeat_ReleaseOnCloseHoldsOneStreamFromStartToStop(t *testing.T) {
 		require.NoError(t, err)
 		synctest.Wait()
 		require.Len(t, atStart, 1)
-		require.True(t, atStart[0].req.(*queueboxv1.HeartbeatRequest).GetReleaseOnClose())
+		require.True(t, atStart[0].req.(*queueboxv1.HeartbeatRequest).GetExpireOnClose())
 		calls := f.seen("complete", "heartbeat ended")
 		require.Len(t, calls, 2)
 		require.Equal(t, "complete", calls[0].method)

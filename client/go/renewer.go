@@ -87,7 +87,7 @@ func (r *renewer) streamEnded(s *heartbeatStream) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	at := now()
-	if !r.heartbeat.releaseOnClose {
+	if !r.heartbeat.expireOnClose {
 		at = at.Add(subscribeDelay)
 	}
 	for h := range r.handles {

@@ -67,9 +67,9 @@ type run struct {
 func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[string]route) *run {
 	config = config.withDefaults(w.client)
 	leases := w.client.renewer(config.Queue)
-	if config.ReleaseOnClose {
+	if config.ExpireOnClose {
 		// The worker needs its own stream, whose end must not affect the client's other claims.
-		b := &heartbeat{client: w.client, releaseOnClose: true}
+		b := &heartbeat{client: w.client, expireOnClose: true}
 		leases = newRenewer(b, config.Queue)
 		b.renewers = func() []*renewer { return []*renewer{leases} }
 	}
@@ -101,7 +101,7 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 	defer r.cancelSettleCtx(ErrStopped)
 	r.handlerCtx, r.cancelHandlerCtx = context.WithCancelCause(detached)
 	defer r.cancelHandlerCtx(ErrStopped)
-	if r.config.ReleaseOnClose {
+	if r.config.ExpireOnClose {
 		defer r.renewer.heartbeat.close()
 	}
 

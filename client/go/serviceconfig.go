@@ -45,7 +45,7 @@ const serviceConfig = `{
         {"service": "queuebox.v1.ProducerService", "method": "WaitMessage"},
         {"service": "queuebox.v1.ProducerService", "method": "GetBatch"},
         {"service": "queuebox.v1.ProducerService", "method": "CancelBatch"},
-        {"service": "queuebox.v1.ProducerService", "method": "ReleaseBatch"},
+        {"service": "queuebox.v1.ProducerService", "method": "AcceptBatchFailures"},
         {"service": "queuebox.v1.ProducerService", "method": "DeclareQueue"}
       ],
       "waitForReady": true,

@@ -337,7 +337,7 @@ func (e *Error) rejectedContent() bool {
 // error of a batch item has no RetryDelay.
 func (e *Error) busy() bool {
 	return e.Code() == codes.ResourceExhausted && !e.noRoom() &&
-		(e.RetryDelay > 0 || e.Reason == ReasonTooManyWaiters || e.Reason == ReasonPrincipalLimit)
+		(e.RetryDelay > 0 || e.Reason == ReasonOverloaded || e.Reason == ReasonPrincipalLimit)
 }
 
 // noRoom reports whether a limit on messages or queues refused the request. That can last longer

@@ -466,7 +466,7 @@ func TestSettle_MetadataDisablesBatching(t *testing.T) {
 
 func TestSettle_RetriesBusyServer(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		busy := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
+		busy := failure(t, codes.ResourceExhausted, ReasonOverloaded, nil)
 		f.onSettle = func(_ context.Context, n int, _ string) (bool, error) {
 			if n == 0 {
 				time.Sleep(100 * time.Millisecond)
@@ -486,7 +486,7 @@ func TestSettle_RetriesBusyServer(t *testing.T) {
 		}
 	})
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		busy := failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
+		busy := failure(t, codes.ResourceExhausted, ReasonOverloaded, nil)
 		f.onSettle = func(context.Context, int, string) (bool, error) { return false, busy }
 		f.put(1)
 		h := claimN(t, c, 1)[0]

@@ -45,12 +45,12 @@ type WorkerConfig struct {
 	WorkerID string
 	// MaxBytes limits the total payload size per Claim RPC. Zero uses the server's limit.
 	MaxBytes int64
-	// ReleaseOnClose makes the server end the worker's leases as soon as its stream breaks, so that
+	// ExpireOnClose makes the server end the worker's leases as soon as its stream breaks, so that
 	// the messages of a crashed worker are redelivered at once. The interrupted deliveries still
 	// count toward the attempt limit. A network failure breaks the stream too, so a running worker
 	// can lose its claims. Each claim is renewed on the Heartbeat stream before its handler starts. If
 	// the stream is unavailable, leases expire normally.
-	ReleaseOnClose bool
+	ExpireOnClose bool
 	// Logger receives a startup line, handler errors and settlement failures. It defaults to the
 	// client's logger.
 	Logger *slog.Logger

@@ -411,7 +411,7 @@ func TestWorker_TransientErrorsAreRetried(t *testing.T) {
 			case 0:
 				return nil, failure(t, codes.Internal, ReasonInternal, nil)
 			case 1:
-				return nil, failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
+				return nil, failure(t, codes.ResourceExhausted, ReasonOverloaded, nil)
 			default:
 				return nil, nil
 			}
@@ -663,7 +663,7 @@ func TestWorker_TimeoutOverridesTheHandlersOwnSettlement(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
 			if method == "complete" {
-				return false, failure(t, codes.ResourceExhausted, ReasonTooManyWaiters, nil)
+				return false, failure(t, codes.ResourceExhausted, ReasonOverloaded, nil)
 			}
 			return true, nil
 		}

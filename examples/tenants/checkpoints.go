@@ -43,7 +43,7 @@ func runDoomedWorker(ctx context.Context, address string) error {
 		return err
 	}
 	defer func() { _ = client.Close() }()
-	w := queuebox.NewWorker(client, queuebox.WorkerConfig{ReleaseOnClose: true, StopTimeout: time.Second})
+	w := queuebox.NewWorker(client, queuebox.WorkerConfig{ExpireOnClose: true, StopTimeout: time.Second})
 	scans(client).Handle(w, importPages(func(ctx context.Context, page int) {
 		if page == fatalPage {
 			fmt.Println("kill me")

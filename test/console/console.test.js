@@ -456,8 +456,8 @@ describe("console", { concurrency: 3 }, () => {
     await imports.settle(await imports.claim(1), "complete");
 
     await openCallback("april");
-    await follow(link(page, "Release batch"));
-    await follow(button(page, "Release batch"));
+    await follow(link(page, "Accept failures"));
+    await follow(button(page, "Accept failures"));
     await imports.settle(await imports.claim(1), "complete");
 
     await openCallback("may");

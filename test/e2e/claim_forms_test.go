@@ -174,7 +174,7 @@ func TestClaimForms_SurviveWorkerCrash_Torture(t *testing.T) {
 			return next().Attempt
 		}
 		advisory := worker(advisoryForm)
-		advisory.Lease = time.Hour // only release_on_close can end this lease in time
+		advisory.Lease = time.Hour // only expire_on_close can end this lease in time
 		require.EqualValues(t, 1, crash(advisory))
 		attempt := crash(worker(leaseForm))
 		require.GreaterOrEqual(t, attempt, int32(2), "an advisory-lock crash counts")

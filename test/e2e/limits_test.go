@@ -21,7 +21,7 @@ func setLimits(t *testing.T, c *Client, q *queueboxv1.Queue) {
 	require.NotEmpty(t, out.GetQueue().GetEtag())
 }
 
-// When a queue reaches max_in_flight, Claim must return no messages and report CONCURRENCY_LIMIT.
+// When a queue reaches max_in_flight, Claim must return no messages and report IN_FLIGHT_LIMIT.
 // Settling a message must let a waiting Claim request proceed.
 //
 // Rules: L1
@@ -34,9 +34,9 @@ func TestInFlightLimit_EmptyReasonAndWaiters(t *testing.T) {
 		require.Len(t, held, 3)
 		out := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10})
 		require.Empty(t, out.GetMessages())
-		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_CONCURRENCY_LIMIT, out.GetEmptyReason(), "C17")
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_IN_FLIGHT_LIMIT, out.GetEmptyReason(), "C17")
 		out = claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10, WaitMs: 300})
-		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_CONCURRENCY_LIMIT, out.GetEmptyReason(), "C17")
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_IN_FLIGHT_LIMIT, out.GetEmptyReason(), "C17")
 
 		ch := startClaim(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10, WaitMs: 20_000, LeaseMs: 500})
 		time.Sleep(100 * time.Millisecond)

@@ -15,7 +15,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-var tooManyWaiters = Want{Code: codes.ResourceExhausted, Reason: "TOO_MANY_WAITERS"}
+var overloaded = Want{Code: codes.ResourceExhausted, Reason: "OVERLOADED"}
 
 // A Claim request may wait on a queue that does not exist yet. It must receive the message when an
 // enqueue on another replica creates the queue.

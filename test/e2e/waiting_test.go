@@ -279,7 +279,7 @@ func TestWaiting_AThousandWaiters(t *testing.T) {
 	})
 }
 
-func TestWaiting_TooManyWaiters(t *testing.T) {
+func TestWaiting_WaitersOverTheLimitAreRefused(t *testing.T) {
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, "--max-waiters=2").Client(t)
 		enqueue(t, c, "q", "x")
@@ -290,7 +290,7 @@ func TestWaiting_TooManyWaiters(t *testing.T) {
 			eventually(t, "the waiter has arrived", func() bool { return waiting(t, c, "q") == i+1 })
 		}
 		_, err := c.Claim(callContext(t), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
-		RequireStatus(t, err, tooManyWaiters)
+		RequireStatus(t, err, overloaded)
 		enqueueMany(t, c, "q", 2)
 		for _, ch := range chans {
 			require.Len(t, (<-ch).GetMessages(), 1)

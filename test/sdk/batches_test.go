@@ -38,8 +38,8 @@ func fanIn(s *scenario) {
 	s.Equal(outcome, job.BatchOutcome, "F2: a callback learns the outcomes")
 	s.True(s.message(held).GetBlocked(), "F3: a dead member holds the callback")
 	s.Equal(batch{batchOutcome: outcome, WaitingCallbacks: 1, Released: true}, d.ok("batch", batchCall("get", "import")).Batch)
-	d.ok("batch", batchCall("release", "import"))
-	s.completes("a release lets the callback run", held)
+	d.ok("batch", batchCall("accept_failures", "import"))
+	s.completes("accepting the failures lets the callback run", held)
 
 	s.Equal("BATCH_CLOSED", d.fails("F4: a released batch is closed", "enqueue", obj{"message": member()}).Reason)
 	s.requireInvalidFollowUp(s.enqueue(followUp(s.queue, member())))

@@ -236,7 +236,7 @@ func (ep *epoch) claims(p Payload) (claims []claim) {
 
 // heldUntil returns the earliest time at which the claim of delivery d can have ended.
 func (ep *epoch) heldUntil(d *Event) time.Duration {
-	if d.ReleaseOnClose {
+	if d.ExpireOnClose {
 		return d.Start
 	}
 	end := d.Start + d.Lease - clockSlack

@@ -18,7 +18,7 @@ import (
 //	START-END OPERATION MESSAGE [FIELD=VALUE...]
 //	START-END snapshot|rewind [MESSAGE[:STATE[:TOKEN[:QUEUE]]]...]
 //	START-END step
-//	START-END cancel_batch|release_batch BATCH
+//	START-END cancel_batch|accept_batch_failures BATCH
 //
 // Times are in milliseconds, and an END of "?" means an unknown outcome. MESSAGE is a position after
 // any tags, or "*" for the whole queue. The operation "commit" is an enqueue in a client transaction.
@@ -50,7 +50,7 @@ func parseHistory(queue, text string) *History {
 			h.Observe(Snapshot{span, rows})
 		case "rewind":
 			h.rewinds = append(h.rewinds, Snapshot{span, rows})
-		case string(CancelBatch), string(ReleaseBatch):
+		case string(CancelBatch), string(AcceptBatchFailures):
 			h.Add(Event{Span: span, Op: Op(words[1]), Status: Applied, Batch: words[2]})
 		default:
 			message := words[2]
@@ -218,7 +218,7 @@ func TestCheck(t *testing.T) {
 		{"callback during the cancellation of its batch", legal, finished + "50-105 cancel_batch batch-a;" + callback},
 		{"callback after a discarded cancellation", legal, finished + "50-60 cancel_batch batch-a; 70-80 rewind batch-a/1:completed after-batch-a/2;" + callback},
 		{"callback that requires success after a failure", ForbiddenCallback, strict},
-		{"callback after an accepted failure", legal, "50-60 release_batch batch-a-strict;" + strict},
+		{"callback after an accepted failure", legal, "50-60 accept_batch_failures batch-a-strict;" + strict},
 		{"batch cancelled", legal, awaited + "50-60 cancel_batch batch-a; 70-80 snapshot batch-a/1:cancelled after-batch-a/2:cancelled"},
 		{"other batch cancelled", WrongMessage, awaited + "50-60 cancel_batch batch-b; 70-80 snapshot batch-a/1:cancelled after-batch-a/2"},
 

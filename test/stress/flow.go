@@ -135,7 +135,7 @@ func (ep *epoch) whyForbidden(c claim) string {
 	switch {
 	case cancelled:
 		return "its batch had been cancelled (F7)"
-	case failed && strings.HasSuffix(batch, strictSuffix) && !ep.batchMayHave(ReleaseBatch, batch, Span{0, c.End}):
+	case failed && strings.HasSuffix(batch, strictSuffix) && !ep.batchMayHave(AcceptBatchFailures, batch, Span{0, c.End}):
 		return "it requires success and a member had failed (F3)"
 	default:
 		return ""

@@ -170,9 +170,9 @@ func (a *actor) freeCallback(ctx context.Context, batch string) {
 	if !strings.HasSuffix(batch, strictSuffix) || out.GetBatch().GetDeadCount()+out.GetBatch().GetCancelledCount() == 0 {
 		return
 	}
-	a.history.Do(Event{Op: ReleaseBatch, Queue: flowQueue, Batch: batch}, func(e *Event) {
-		_, err := a.replica().ReleaseBatch(ctx, &queueboxv1.ReleaseBatchRequest{Queue: flowQueue, BatchKey: batch})
-		e.Status = a.statusOf(ReleaseBatch, e.Start, err)
+	a.history.Do(Event{Op: AcceptBatchFailures, Queue: flowQueue, Batch: batch}, func(e *Event) {
+		_, err := a.replica().AcceptBatchFailures(ctx, &queueboxv1.AcceptBatchFailuresRequest{Queue: flowQueue, BatchKey: batch})
+		e.Status = a.statusOf(AcceptBatchFailures, e.Start, err)
 	})
 }
 

@@ -53,8 +53,8 @@ const (
 	Purge      Op = "purge" // covers the whole queue if the event has no payload
 
 	// These two name a batch instead of a message.
-	CancelBatch  Op = "cancel_batch"
-	ReleaseBatch Op = "release_batch"
+	CancelBatch         Op = "cancel_batch"
+	AcceptBatchFailures Op = "accept_batch_failures"
 )
 
 func (o Op) isSettlement() bool {
@@ -87,7 +87,7 @@ type Event struct {
 
 	// Checkpoint is the checkpoint that a request saves or that a delivery carries.
 	Checkpoint string
-	// Batch is the batch that a CancelBatch or ReleaseBatch request named.
+	// Batch is the batch that a CancelBatch or AcceptBatchFailures request named.
 	Batch string
 
 	// These fields describe a delivery.
@@ -97,9 +97,9 @@ type Event struct {
 	Key     string
 	Attempt int32
 	Lease   time.Duration
-	// ReleaseOnClose means that the lease ends as soon as the Heartbeat stream that renewed it
+	// ExpireOnClose means that the lease ends as soon as the Heartbeat stream that renewed it
 	// breaks (T3).
-	ReleaseOnClose bool
+	ExpireOnClose bool
 
 	// These fields describe the response to a Complete, Retry, DeadLetter or Release request. Result
 	// holds the response fields that must be the same if the client repeats the request (S5).

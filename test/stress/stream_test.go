@@ -7,12 +7,12 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// workOnStream handles one batch after renewing it on a Heartbeat stream with release_on_close. It
+// workOnStream handles one batch after renewing it on a Heartbeat stream with expire_on_close. It
 // sometimes breaks the stream, so that the end of the leases races with the settlements (T3).
 func (r *run) workOnStream(ctx context.Context, a *actor) {
 	streamCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	claim := Event{Span: Span{Start: r.history.Now()}, Queue: a.mainQueue(), Lease: a.lease(), ReleaseOnClose: true}
+	claim := Event{Span: Span{Start: r.history.Now()}, Queue: a.mainQueue(), Lease: a.lease(), ExpireOnClose: true}
 	out, err := a.replica().Claim(streamCtx, &queueboxv1.ClaimRequest{
 		Queue:       claim.Queue,
 		WorkerId:    "stream",
@@ -49,7 +49,7 @@ func (r *run) renewOnStream(stream queueboxv1.WorkerService_HeartbeatClient, d E
 	r.history.Do(renewal, func(e *Event) {
 		items := []*queueboxv1.RenewItem{{MessageId: d.ID, ClaimToken: d.Token}}
 		// Recv reports a broken stream.
-		_ = stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: d.Queue, Renewals: items, ReleaseOnClose: true})
+		_ = stream.Send(&queueboxv1.HeartbeatRequest{Sequence: 1, Queue: d.Queue, Renewals: items, ExpireOnClose: true})
 		out, err := stream.Recv()
 		for err == nil && out.GetSequence() == 0 { // a revocation, or a notice of draining
 			out, err = stream.Recv()

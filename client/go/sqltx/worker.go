@@ -40,7 +40,7 @@ func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queu
 }
 
 // RunAdvisoryLock consumes config.Queue until ctx is done. It runs a [queuebox.Worker] with
-// config.ReleaseOnClose set. For each message, it calls key and takes an advisory lock on the
+// config.ExpireOnClose set. For each message, it calls key and takes an advisory lock on the
 // result; if key is nil, it locks the message ID. A dedicated connection holds the lock while the
 // handler runs, so messages with equal keys are not handled concurrently, even after a lease
 // expires. If another handler holds the lock, the message returns to the queue and is redelivered

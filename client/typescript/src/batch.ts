@@ -130,9 +130,9 @@ export class BatchCalls {
     return toBatch(response.batch!);
   }
 
-  async release(): Promise<Batch> {
-    const { releaseBatch } = ProducerService.method;
-    const response = await this.connection.call(releaseBatch, () => this.#request, this.options);
+  async acceptFailures(): Promise<Batch> {
+    const { acceptBatchFailures } = ProducerService.method;
+    const response = await this.connection.call(acceptBatchFailures, () => this.#request, this.options);
     return toBatch(response.batch!);
   }
 

@@ -110,7 +110,7 @@ export interface EnqueueOptions {
    * membership of the same batch.
    */
   afterBatch?: string;
-  /** Makes dead and cancelled members hold a callback too. See `releaseBatch`. */
+  /** Makes dead and cancelled members hold a callback too. See `acceptBatchFailures`. */
   requireSuccess?: boolean;
   /** Keeps a follow-up out of the completed message's group. */
   leaveGroup?: boolean;

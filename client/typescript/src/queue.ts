@@ -264,8 +264,8 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
   }
 
   /** Stops the dead and cancelled members of a batch from holding its callbacks. */
-  async releaseBatch(key: string, options: CallOptions = {}): Promise<Batch> {
-    return new BatchCalls(this.client.connection, this.queueName, key, options).release();
+  async acceptBatchFailures(key: string, options: CallOptions = {}): Promise<Batch> {
+    return new BatchCalls(this.client.connection, this.queueName, key, options).acceptFailures();
   }
 
   /**

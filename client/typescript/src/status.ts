@@ -54,7 +54,7 @@ function withOutcome(status: Status): Status {
 
 /** Reports whether the server is unreachable or overloaded. */
 export function isTemporary({ code, reason }: Status): boolean {
-  return code === "UNAVAILABLE" || reason === "TOO_MANY_WAITERS" || reason === "PRINCIPAL_LIMIT";
+  return code === "UNAVAILABLE" || reason === "OVERLOADED" || reason === "PRINCIPAL_LIMIT";
 }
 
 /** Reports whether the claim no longer exists. */

@@ -92,7 +92,7 @@ func messageIncidents() []incident {
 			},
 		},
 		{
-			name: "a batch can do without a member", cause: "CALLBACK_HELD", explained: "batch release", documented: []string{"batch release"},
+			name: "a batch can do without a member", cause: "CALLBACK_HELD", explained: "batch accept-failures", documented: []string{"batch accept-failures"},
 			stage: (*scene).cancelMember,
 			then:  func(s *scene) { require.Equal(s.t, "MESSAGE_STATUS_READY", s.callbackStatus()) },
 		},

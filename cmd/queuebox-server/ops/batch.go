@@ -11,9 +11,9 @@ import (
 )
 
 type batchCmd struct {
-	Get     batchGetCmd     `cmd:"" help:"Show the progress of a batch."`
-	Release batchReleaseCmd `cmd:"" help:"Let a batch's callbacks run in spite of its dead and cancelled members."`
-	Cancel  batchCancelCmd  `cmd:"" help:"Cancel a batch's callbacks, and then its unfinished members."`
+	Get            batchGetCmd            `cmd:"" help:"Show the progress of a batch."`
+	AcceptFailures batchAcceptFailuresCmd `cmd:"" help:"Let a batch's callbacks run in spite of its dead and cancelled members."`
+	Cancel         batchCancelCmd         `cmd:"" help:"Cancel a batch's callbacks, and then its unfinished members."`
 }
 
 // batchArgs selects one batch.
@@ -49,12 +49,12 @@ func (c *batchGetCmd) Run(e *Env) error {
 	})
 }
 
-type batchReleaseCmd struct{ batchArgs }
+type batchAcceptFailuresCmd struct{ batchArgs }
 
 // Run accepts the failures of a batch, and shows it.
-func (c *batchReleaseCmd) Run(e *Env) error {
+func (c *batchAcceptFailuresCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {
-		resp, err := call(ctx, s, s.producer.ReleaseBatch, &queueboxv1.ReleaseBatchRequest{Queue: c.Queue, BatchKey: c.Batch})
+		resp, err := call(ctx, s, s.producer.AcceptBatchFailures, &queueboxv1.AcceptBatchFailuresRequest{Queue: c.Queue, BatchKey: c.Batch})
 		if err != nil {
 			return queueError(c.Queue, err)
 		}

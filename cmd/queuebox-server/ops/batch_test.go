@@ -31,7 +31,7 @@ func TestBatch_FlagsAndCommands(t *testing.T) {
 
 	b.deadLetterNext("code", "no such printer")
 	require.Regexp(t, `state +open\nunfinished +0\ncompleted +0\ndead +1\ncancelled +0\nwaiting callbacks +1\n`, b.ok("batch", "get", "home", "b"))
-	require.Regexp(t, `state +released\n`, b.ok("batch", "release", "home", "b"))
+	require.Regexp(t, `state +released\n`, b.ok("batch", "accept-failures", "home", "b"))
 	require.Regexp(t, `after batch +b \(requires success\)\nbatch outcome +0 completed, 1 dead, 0 cancelled\n`, b.ok("messages", "get", "home", callback))
 
 	requireUsage(t, b.run("batch", "cancel", "jobs", "b").err, "--yes")

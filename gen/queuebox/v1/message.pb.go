@@ -264,7 +264,7 @@ const (
 	ErrorReason_ERROR_REASON_LEASE_OUT_OF_RANGE ErrorReason = 7
 	// RESOURCE_EXHAUSTED. The server is overloaded, or it closed a stream that the client had stopped
 	// reading. Retry later.
-	ErrorReason_ERROR_REASON_TOO_MANY_WAITERS ErrorReason = 8
+	ErrorReason_ERROR_REASON_OVERLOADED ErrorReason = 8
 	// RESOURCE_EXHAUSTED. The queue has reached max_messages. Retry later.
 	ErrorReason_ERROR_REASON_QUEUE_FULL ErrorReason = 9
 	// UNAVAILABLE. The database is unreachable or could not complete the transaction. The call may
@@ -327,7 +327,7 @@ var (
 		5:  "ERROR_REASON_IDEMPOTENCY_KEY_REUSED",
 		6:  "ERROR_REASON_PAYLOAD_TOO_LARGE",
 		7:  "ERROR_REASON_LEASE_OUT_OF_RANGE",
-		8:  "ERROR_REASON_TOO_MANY_WAITERS",
+		8:  "ERROR_REASON_OVERLOADED",
 		9:  "ERROR_REASON_QUEUE_FULL",
 		10: "ERROR_REASON_STORAGE_UNAVAILABLE",
 		11: "ERROR_REASON_DRAINING",
@@ -359,7 +359,7 @@ var (
 		"ERROR_REASON_IDEMPOTENCY_KEY_REUSED": 5,
 		"ERROR_REASON_PAYLOAD_TOO_LARGE":      6,
 		"ERROR_REASON_LEASE_OUT_OF_RANGE":     7,
-		"ERROR_REASON_TOO_MANY_WAITERS":       8,
+		"ERROR_REASON_OVERLOADED":             8,
 		"ERROR_REASON_QUEUE_FULL":             9,
 		"ERROR_REASON_STORAGE_UNAVAILABLE":    10,
 		"ERROR_REASON_DRAINING":               11,
@@ -1249,7 +1249,7 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x1eDEAD_REASON_ATTEMPTS_EXHAUSTED\x10\x02\x12\x1d\n" +
 	"\x19DEAD_REASON_LEASE_EXPIRED\x10\x03\x12\x17\n" +
 	"\x13DEAD_REASON_EXPIRED\x10\x04\x12&\n" +
-	"\"DEAD_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05*\xf9\a\n" +
+	"\"DEAD_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05*\xf3\a\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ERROR_REASON_CLAIM_LOST\x10\x01\x12\x1e\n" +
@@ -1258,8 +1258,8 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x1cERROR_REASON_QUEUE_NOT_FOUND\x10\x04\x12'\n" +
 	"#ERROR_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05\x12\"\n" +
 	"\x1eERROR_REASON_PAYLOAD_TOO_LARGE\x10\x06\x12#\n" +
-	"\x1fERROR_REASON_LEASE_OUT_OF_RANGE\x10\a\x12!\n" +
-	"\x1dERROR_REASON_TOO_MANY_WAITERS\x10\b\x12\x1b\n" +
+	"\x1fERROR_REASON_LEASE_OUT_OF_RANGE\x10\a\x12\x1b\n" +
+	"\x17ERROR_REASON_OVERLOADED\x10\b\x12\x1b\n" +
 	"\x17ERROR_REASON_QUEUE_FULL\x10\t\x12$\n" +
 	" ERROR_REASON_STORAGE_UNAVAILABLE\x10\n" +
 	"\x12\x19\n" +

@@ -81,7 +81,7 @@ type EnqueueRequest struct {
 	// be in the same request. Cannot be combined with ordering_key, expire_time or membership of the
 	// same batch.
 	AfterBatch string `protobuf:"bytes,23,opt,name=after_batch,json=afterBatch,proto3" json:"after_batch,omitempty"`
-	// If true, dead and cancelled members of after_batch also hold the callback. See ReleaseBatch.
+	// If true, dead and cancelled members of after_batch also hold the callback. See AcceptBatchFailures.
 	RequireSuccess bool `protobuf:"varint,24,opt,name=require_success,json=requireSuccess,proto3" json:"require_success,omitempty"`
 	// A follow-up without a group_key joins the group of the completed message, unless this is true.
 	LeaveGroup bool `protobuf:"varint,25,opt,name=leave_group,json=leaveGroup,proto3" json:"leave_group,omitempty"`
@@ -1210,8 +1210,8 @@ func (x *CancelBatchResponse) GetSkippedQueues() []string {
 	return nil
 }
 
-// ReleaseBatchRequest identifies the batch whose failures to accept.
-type ReleaseBatchRequest struct {
+// AcceptBatchFailuresRequest identifies the batch whose failures to accept.
+type AcceptBatchFailuresRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the batch's home queue.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
@@ -1221,20 +1221,20 @@ type ReleaseBatchRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReleaseBatchRequest) Reset() {
-	*x = ReleaseBatchRequest{}
+func (x *AcceptBatchFailuresRequest) Reset() {
+	*x = AcceptBatchFailuresRequest{}
 	mi := &file_queuebox_v1_producer_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReleaseBatchRequest) String() string {
+func (x *AcceptBatchFailuresRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReleaseBatchRequest) ProtoMessage() {}
+func (*AcceptBatchFailuresRequest) ProtoMessage() {}
 
-func (x *ReleaseBatchRequest) ProtoReflect() protoreflect.Message {
+func (x *AcceptBatchFailuresRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_queuebox_v1_producer_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1246,27 +1246,27 @@ func (x *ReleaseBatchRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReleaseBatchRequest.ProtoReflect.Descriptor instead.
-func (*ReleaseBatchRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use AcceptBatchFailuresRequest.ProtoReflect.Descriptor instead.
+func (*AcceptBatchFailuresRequest) Descriptor() ([]byte, []int) {
 	return file_queuebox_v1_producer_service_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *ReleaseBatchRequest) GetQueue() string {
+func (x *AcceptBatchFailuresRequest) GetQueue() string {
 	if x != nil {
 		return x.Queue
 	}
 	return ""
 }
 
-func (x *ReleaseBatchRequest) GetBatchKey() string {
+func (x *AcceptBatchFailuresRequest) GetBatchKey() string {
 	if x != nil {
 		return x.BatchKey
 	}
 	return ""
 }
 
-// ReleaseBatchResponse reports the state of the batch.
-type ReleaseBatchResponse struct {
+// AcceptBatchFailuresResponse reports the state of the batch.
+type AcceptBatchFailuresResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The batch after this call.
 	Batch         *Batch `protobuf:"bytes,1,opt,name=batch,proto3" json:"batch,omitempty"`
@@ -1274,20 +1274,20 @@ type ReleaseBatchResponse struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReleaseBatchResponse) Reset() {
-	*x = ReleaseBatchResponse{}
+func (x *AcceptBatchFailuresResponse) Reset() {
+	*x = AcceptBatchFailuresResponse{}
 	mi := &file_queuebox_v1_producer_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReleaseBatchResponse) String() string {
+func (x *AcceptBatchFailuresResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReleaseBatchResponse) ProtoMessage() {}
+func (*AcceptBatchFailuresResponse) ProtoMessage() {}
 
-func (x *ReleaseBatchResponse) ProtoReflect() protoreflect.Message {
+func (x *AcceptBatchFailuresResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_queuebox_v1_producer_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1299,12 +1299,12 @@ func (x *ReleaseBatchResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReleaseBatchResponse.ProtoReflect.Descriptor instead.
-func (*ReleaseBatchResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use AcceptBatchFailuresResponse.ProtoReflect.Descriptor instead.
+func (*AcceptBatchFailuresResponse) Descriptor() ([]byte, []int) {
 	return file_queuebox_v1_producer_service_proto_rawDescGZIP(), []int{14}
 }
 
-func (x *ReleaseBatchResponse) GetBatch() *Batch {
+func (x *AcceptBatchFailuresResponse) GetBatch() *Batch {
 	if x != nil {
 		return x.Batch
 	}
@@ -1712,11 +1712,11 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\x05batch\x18\x01 \x01(\v2\x12.queuebox.v1.BatchR\x05batch\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12!\n" +
 	"\fresume_token\x18\x03 \x01(\tR\vresumeToken\x12%\n" +
-	"\x0eskipped_queues\x18\x04 \x03(\tR\rskippedQueues\"H\n" +
-	"\x13ReleaseBatchRequest\x12\x14\n" +
+	"\x0eskipped_queues\x18\x04 \x03(\tR\rskippedQueues\"O\n" +
+	"\x1aAcceptBatchFailuresRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1b\n" +
-	"\tbatch_key\x18\x02 \x01(\tR\bbatchKey\"@\n" +
-	"\x14ReleaseBatchResponse\x12(\n" +
+	"\tbatch_key\x18\x02 \x01(\tR\bbatchKey\"G\n" +
+	"\x1bAcceptBatchFailuresResponse\x12(\n" +
 	"\x05batch\x18\x01 \x01(\v2\x12.queuebox.v1.BatchR\x05batch\"\xb7\x06\n" +
 	"\x13DeclareQueueRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12&\n" +
@@ -1753,15 +1753,15 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\x11SettingDifference\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x1a\n" +
 	"\bdeclared\x18\x02 \x01(\tR\bdeclared\x12\x16\n" +
-	"\x06stored\x18\x03 \x01(\tR\x06stored2\x86\x05\n" +
+	"\x06stored\x18\x03 \x01(\tR\x06stored2\x9b\x05\n" +
 	"\x0fProducerService\x12D\n" +
 	"\aEnqueue\x12\x1b.queuebox.v1.EnqueueRequest\x1a\x1c.queuebox.v1.EnqueueResponse\x12S\n" +
 	"\fBatchEnqueue\x12 .queuebox.v1.BatchEnqueueRequest\x1a!.queuebox.v1.BatchEnqueueResponse\x12A\n" +
 	"\x06Cancel\x12\x1a.queuebox.v1.CancelRequest\x1a\x1b.queuebox.v1.CancelResponse\x12P\n" +
 	"\vWaitMessage\x12\x1f.queuebox.v1.WaitMessageRequest\x1a .queuebox.v1.WaitMessageResponse\x12G\n" +
 	"\bGetBatch\x12\x1c.queuebox.v1.GetBatchRequest\x1a\x1d.queuebox.v1.GetBatchResponse\x12P\n" +
-	"\vCancelBatch\x12\x1f.queuebox.v1.CancelBatchRequest\x1a .queuebox.v1.CancelBatchResponse\x12S\n" +
-	"\fReleaseBatch\x12 .queuebox.v1.ReleaseBatchRequest\x1a!.queuebox.v1.ReleaseBatchResponse\x12S\n" +
+	"\vCancelBatch\x12\x1f.queuebox.v1.CancelBatchRequest\x1a .queuebox.v1.CancelBatchResponse\x12h\n" +
+	"\x13AcceptBatchFailures\x12'.queuebox.v1.AcceptBatchFailuresRequest\x1a(.queuebox.v1.AcceptBatchFailuresResponse\x12S\n" +
 	"\fDeclareQueue\x12 .queuebox.v1.DeclareQueueRequest\x1a!.queuebox.v1.DeclareQueueResponseBZ\n" +
 	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
@@ -1779,29 +1779,29 @@ func file_queuebox_v1_producer_service_proto_rawDescGZIP() []byte {
 
 var file_queuebox_v1_producer_service_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_queuebox_v1_producer_service_proto_goTypes = []any{
-	(*EnqueueRequest)(nil),        // 0: queuebox.v1.EnqueueRequest
-	(*EnqueueResponse)(nil),       // 1: queuebox.v1.EnqueueResponse
-	(*BatchEnqueueRequest)(nil),   // 2: queuebox.v1.BatchEnqueueRequest
-	(*BatchEnqueueResponse)(nil),  // 3: queuebox.v1.BatchEnqueueResponse
-	(*CancelRequest)(nil),         // 4: queuebox.v1.CancelRequest
-	(*CancelResponse)(nil),        // 5: queuebox.v1.CancelResponse
-	(*WaitMessageRequest)(nil),    // 6: queuebox.v1.WaitMessageRequest
-	(*WaitMessageResponse)(nil),   // 7: queuebox.v1.WaitMessageResponse
-	(*Batch)(nil),                 // 8: queuebox.v1.Batch
-	(*GetBatchRequest)(nil),       // 9: queuebox.v1.GetBatchRequest
-	(*GetBatchResponse)(nil),      // 10: queuebox.v1.GetBatchResponse
-	(*CancelBatchRequest)(nil),    // 11: queuebox.v1.CancelBatchRequest
-	(*CancelBatchResponse)(nil),   // 12: queuebox.v1.CancelBatchResponse
-	(*ReleaseBatchRequest)(nil),   // 13: queuebox.v1.ReleaseBatchRequest
-	(*ReleaseBatchResponse)(nil),  // 14: queuebox.v1.ReleaseBatchResponse
-	(*DeclareQueueRequest)(nil),   // 15: queuebox.v1.DeclareQueueRequest
-	(*DeclareQueueResponse)(nil),  // 16: queuebox.v1.DeclareQueueResponse
-	(*SettingDifference)(nil),     // 17: queuebox.v1.SettingDifference
-	nil,                           // 18: queuebox.v1.EnqueueRequest.AttributesEntry
-	nil,                           // 19: queuebox.v1.EnqueueRequest.MetadataEntry
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(MessageState)(0),             // 21: queuebox.v1.MessageState
-	(DeadReason)(0),               // 22: queuebox.v1.DeadReason
+	(*EnqueueRequest)(nil),              // 0: queuebox.v1.EnqueueRequest
+	(*EnqueueResponse)(nil),             // 1: queuebox.v1.EnqueueResponse
+	(*BatchEnqueueRequest)(nil),         // 2: queuebox.v1.BatchEnqueueRequest
+	(*BatchEnqueueResponse)(nil),        // 3: queuebox.v1.BatchEnqueueResponse
+	(*CancelRequest)(nil),               // 4: queuebox.v1.CancelRequest
+	(*CancelResponse)(nil),              // 5: queuebox.v1.CancelResponse
+	(*WaitMessageRequest)(nil),          // 6: queuebox.v1.WaitMessageRequest
+	(*WaitMessageResponse)(nil),         // 7: queuebox.v1.WaitMessageResponse
+	(*Batch)(nil),                       // 8: queuebox.v1.Batch
+	(*GetBatchRequest)(nil),             // 9: queuebox.v1.GetBatchRequest
+	(*GetBatchResponse)(nil),            // 10: queuebox.v1.GetBatchResponse
+	(*CancelBatchRequest)(nil),          // 11: queuebox.v1.CancelBatchRequest
+	(*CancelBatchResponse)(nil),         // 12: queuebox.v1.CancelBatchResponse
+	(*AcceptBatchFailuresRequest)(nil),  // 13: queuebox.v1.AcceptBatchFailuresRequest
+	(*AcceptBatchFailuresResponse)(nil), // 14: queuebox.v1.AcceptBatchFailuresResponse
+	(*DeclareQueueRequest)(nil),         // 15: queuebox.v1.DeclareQueueRequest
+	(*DeclareQueueResponse)(nil),        // 16: queuebox.v1.DeclareQueueResponse
+	(*SettingDifference)(nil),           // 17: queuebox.v1.SettingDifference
+	nil,                                 // 18: queuebox.v1.EnqueueRequest.AttributesEntry
+	nil,                                 // 19: queuebox.v1.EnqueueRequest.MetadataEntry
+	(*timestamppb.Timestamp)(nil),       // 20: google.protobuf.Timestamp
+	(MessageState)(0),                   // 21: queuebox.v1.MessageState
+	(DeadReason)(0),                     // 22: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_producer_service_proto_depIdxs = []int32{
 	18, // 0: queuebox.v1.EnqueueRequest.attributes:type_name -> queuebox.v1.EnqueueRequest.AttributesEntry
@@ -1824,7 +1824,7 @@ var file_queuebox_v1_producer_service_proto_depIdxs = []int32{
 	20, // 17: queuebox.v1.Batch.create_time:type_name -> google.protobuf.Timestamp
 	8,  // 18: queuebox.v1.GetBatchResponse.batch:type_name -> queuebox.v1.Batch
 	8,  // 19: queuebox.v1.CancelBatchResponse.batch:type_name -> queuebox.v1.Batch
-	8,  // 20: queuebox.v1.ReleaseBatchResponse.batch:type_name -> queuebox.v1.Batch
+	8,  // 20: queuebox.v1.AcceptBatchFailuresResponse.batch:type_name -> queuebox.v1.Batch
 	17, // 21: queuebox.v1.DeclareQueueResponse.differences:type_name -> queuebox.v1.SettingDifference
 	0,  // 22: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
 	2,  // 23: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
@@ -1832,7 +1832,7 @@ var file_queuebox_v1_producer_service_proto_depIdxs = []int32{
 	6,  // 25: queuebox.v1.ProducerService.WaitMessage:input_type -> queuebox.v1.WaitMessageRequest
 	9,  // 26: queuebox.v1.ProducerService.GetBatch:input_type -> queuebox.v1.GetBatchRequest
 	11, // 27: queuebox.v1.ProducerService.CancelBatch:input_type -> queuebox.v1.CancelBatchRequest
-	13, // 28: queuebox.v1.ProducerService.ReleaseBatch:input_type -> queuebox.v1.ReleaseBatchRequest
+	13, // 28: queuebox.v1.ProducerService.AcceptBatchFailures:input_type -> queuebox.v1.AcceptBatchFailuresRequest
 	15, // 29: queuebox.v1.ProducerService.DeclareQueue:input_type -> queuebox.v1.DeclareQueueRequest
 	1,  // 30: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
 	3,  // 31: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
@@ -1840,7 +1840,7 @@ var file_queuebox_v1_producer_service_proto_depIdxs = []int32{
 	7,  // 33: queuebox.v1.ProducerService.WaitMessage:output_type -> queuebox.v1.WaitMessageResponse
 	10, // 34: queuebox.v1.ProducerService.GetBatch:output_type -> queuebox.v1.GetBatchResponse
 	12, // 35: queuebox.v1.ProducerService.CancelBatch:output_type -> queuebox.v1.CancelBatchResponse
-	14, // 36: queuebox.v1.ProducerService.ReleaseBatch:output_type -> queuebox.v1.ReleaseBatchResponse
+	14, // 36: queuebox.v1.ProducerService.AcceptBatchFailures:output_type -> queuebox.v1.AcceptBatchFailuresResponse
 	16, // 37: queuebox.v1.ProducerService.DeclareQueue:output_type -> queuebox.v1.DeclareQueueResponse
 	30, // [30:38] is the sub-list for method output_type
 	22, // [22:30] is the sub-list for method input_type

@@ -19,14 +19,14 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	ProducerService_Enqueue_FullMethodName      = "/queuebox.v1.ProducerService/Enqueue"
-	ProducerService_BatchEnqueue_FullMethodName = "/queuebox.v1.ProducerService/BatchEnqueue"
-	ProducerService_Cancel_FullMethodName       = "/queuebox.v1.ProducerService/Cancel"
-	ProducerService_WaitMessage_FullMethodName  = "/queuebox.v1.ProducerService/WaitMessage"
-	ProducerService_GetBatch_FullMethodName     = "/queuebox.v1.ProducerService/GetBatch"
-	ProducerService_CancelBatch_FullMethodName  = "/queuebox.v1.ProducerService/CancelBatch"
-	ProducerService_ReleaseBatch_FullMethodName = "/queuebox.v1.ProducerService/ReleaseBatch"
-	ProducerService_DeclareQueue_FullMethodName = "/queuebox.v1.ProducerService/DeclareQueue"
+	ProducerService_Enqueue_FullMethodName             = "/queuebox.v1.ProducerService/Enqueue"
+	ProducerService_BatchEnqueue_FullMethodName        = "/queuebox.v1.ProducerService/BatchEnqueue"
+	ProducerService_Cancel_FullMethodName              = "/queuebox.v1.ProducerService/Cancel"
+	ProducerService_WaitMessage_FullMethodName         = "/queuebox.v1.ProducerService/WaitMessage"
+	ProducerService_GetBatch_FullMethodName            = "/queuebox.v1.ProducerService/GetBatch"
+	ProducerService_CancelBatch_FullMethodName         = "/queuebox.v1.ProducerService/CancelBatch"
+	ProducerService_AcceptBatchFailures_FullMethodName = "/queuebox.v1.ProducerService/AcceptBatchFailures"
+	ProducerService_DeclareQueue_FullMethodName        = "/queuebox.v1.ProducerService/DeclareQueue"
 )
 
 // ProducerServiceClient is the client API for ProducerService service.
@@ -54,10 +54,10 @@ type ProducerServiceClient interface {
 	// CancelBatch closes a batch, and cancels first its callbacks and then its unfinished members. It
 	// requires the producer role on the home queue, and is safe to retry.
 	CancelBatch(ctx context.Context, in *CancelBatchRequest, opts ...grpc.CallOption) (*CancelBatchResponse, error)
-	// ReleaseBatch stops the dead and cancelled members of a batch from holding its callbacks, which
-	// still wait for the unfinished ones. It requires the producer role on the home queue, and is safe
-	// to retry.
-	ReleaseBatch(ctx context.Context, in *ReleaseBatchRequest, opts ...grpc.CallOption) (*ReleaseBatchResponse, error)
+	// AcceptBatchFailures lets the callbacks that have require_success run even though members of the
+	// batch are dead or cancelled, now or later. The callbacks still wait for unfinished members. The
+	// call requires the producer role on the home queue, and is safe to retry.
+	AcceptBatchFailures(ctx context.Context, in *AcceptBatchFailuresRequest, opts ...grpc.CallOption) (*AcceptBatchFailuresResponse, error)
 	// DeclareQueue creates a missing queue with the given settings. If the queue exists and the
 	// caller has the worker role, the settings replace the queue's previous declaration as a whole;
 	// an operator's values still win. For other callers it only compares, except as defer_to_workers
@@ -134,10 +134,10 @@ func (c *producerServiceClient) CancelBatch(ctx context.Context, in *CancelBatch
 	return out, nil
 }
 
-func (c *producerServiceClient) ReleaseBatch(ctx context.Context, in *ReleaseBatchRequest, opts ...grpc.CallOption) (*ReleaseBatchResponse, error) {
+func (c *producerServiceClient) AcceptBatchFailures(ctx context.Context, in *AcceptBatchFailuresRequest, opts ...grpc.CallOption) (*AcceptBatchFailuresResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReleaseBatchResponse)
-	err := c.cc.Invoke(ctx, ProducerService_ReleaseBatch_FullMethodName, in, out, cOpts...)
+	out := new(AcceptBatchFailuresResponse)
+	err := c.cc.Invoke(ctx, ProducerService_AcceptBatchFailures_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -179,10 +179,10 @@ type ProducerServiceServer interface {
 	// CancelBatch closes a batch, and cancels first its callbacks and then its unfinished members. It
 	// requires the producer role on the home queue, and is safe to retry.
 	CancelBatch(context.Context, *CancelBatchRequest) (*CancelBatchResponse, error)
-	// ReleaseBatch stops the dead and cancelled members of a batch from holding its callbacks, which
-	// still wait for the unfinished ones. It requires the producer role on the home queue, and is safe
-	// to retry.
-	ReleaseBatch(context.Context, *ReleaseBatchRequest) (*ReleaseBatchResponse, error)
+	// AcceptBatchFailures lets the callbacks that have require_success run even though members of the
+	// batch are dead or cancelled, now or later. The callbacks still wait for unfinished members. The
+	// call requires the producer role on the home queue, and is safe to retry.
+	AcceptBatchFailures(context.Context, *AcceptBatchFailuresRequest) (*AcceptBatchFailuresResponse, error)
 	// DeclareQueue creates a missing queue with the given settings. If the queue exists and the
 	// caller has the worker role, the settings replace the queue's previous declaration as a whole;
 	// an operator's values still win. For other callers it only compares, except as defer_to_workers
@@ -217,8 +217,8 @@ func (UnimplementedProducerServiceServer) GetBatch(context.Context, *GetBatchReq
 func (UnimplementedProducerServiceServer) CancelBatch(context.Context, *CancelBatchRequest) (*CancelBatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CancelBatch not implemented")
 }
-func (UnimplementedProducerServiceServer) ReleaseBatch(context.Context, *ReleaseBatchRequest) (*ReleaseBatchResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ReleaseBatch not implemented")
+func (UnimplementedProducerServiceServer) AcceptBatchFailures(context.Context, *AcceptBatchFailuresRequest) (*AcceptBatchFailuresResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AcceptBatchFailures not implemented")
 }
 func (UnimplementedProducerServiceServer) DeclareQueue(context.Context, *DeclareQueueRequest) (*DeclareQueueResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeclareQueue not implemented")
@@ -352,20 +352,20 @@ func _ProducerService_CancelBatch_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ProducerService_ReleaseBatch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReleaseBatchRequest)
+func _ProducerService_AcceptBatchFailures_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AcceptBatchFailuresRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(ProducerServiceServer).ReleaseBatch(ctx, in)
+		return srv.(ProducerServiceServer).AcceptBatchFailures(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: ProducerService_ReleaseBatch_FullMethodName,
+		FullMethod: ProducerService_AcceptBatchFailures_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ProducerServiceServer).ReleaseBatch(ctx, req.(*ReleaseBatchRequest))
+		return srv.(ProducerServiceServer).AcceptBatchFailures(ctx, req.(*AcceptBatchFailuresRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -420,8 +420,8 @@ var ProducerService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _ProducerService_CancelBatch_Handler,
 		},
 		{
-			MethodName: "ReleaseBatch",
-			Handler:    _ProducerService_ReleaseBatch_Handler,
+			MethodName: "AcceptBatchFailures",
+			Handler:    _ProducerService_AcceptBatchFailures_Handler,
 		},
 		{
 			MethodName: "DeclareQueue",

@@ -33,7 +33,7 @@ const (
 	// The queue is paused.
 	EmptyReason_EMPTY_REASON_PAUSED EmptyReason = 2
 	// The queue has reached max_in_flight.
-	EmptyReason_EMPTY_REASON_CONCURRENCY_LIMIT EmptyReason = 3
+	EmptyReason_EMPTY_REASON_IN_FLIGHT_LIMIT EmptyReason = 3
 	// The queue has reached max_claims_per_second.
 	EmptyReason_EMPTY_REASON_RATE_LIMIT EmptyReason = 4
 	// The server is shutting down. Reconnect and claim again.
@@ -50,7 +50,7 @@ var (
 		0: "EMPTY_REASON_UNSPECIFIED",
 		1: "EMPTY_REASON_NONE_READY",
 		2: "EMPTY_REASON_PAUSED",
-		3: "EMPTY_REASON_CONCURRENCY_LIMIT",
+		3: "EMPTY_REASON_IN_FLIGHT_LIMIT",
 		4: "EMPTY_REASON_RATE_LIMIT",
 		6: "EMPTY_REASON_DRAINING",
 		7: "EMPTY_REASON_QUEUE_UNKNOWN",
@@ -60,7 +60,7 @@ var (
 		"EMPTY_REASON_UNSPECIFIED":        0,
 		"EMPTY_REASON_NONE_READY":         1,
 		"EMPTY_REASON_PAUSED":             2,
-		"EMPTY_REASON_CONCURRENCY_LIMIT":  3,
+		"EMPTY_REASON_IN_FLIGHT_LIMIT":    3,
 		"EMPTY_REASON_RATE_LIMIT":         4,
 		"EMPTY_REASON_DRAINING":           6,
 		"EMPTY_REASON_QUEUE_UNKNOWN":      7,
@@ -1858,9 +1858,9 @@ type HeartbeatRequest struct {
 	// stream or the connection breaks. These are the leases, at most 16384, whose latest renewal was on
 	// this stream. Unlike a Release, this counts the attempt. The option has no effect if the server
 	// closes the stream, crashes or has already sent draining.
-	ReleaseOnClose bool `protobuf:"varint,5,opt,name=release_on_close,json=releaseOnClose,proto3" json:"release_on_close,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	ExpireOnClose bool `protobuf:"varint,5,opt,name=expire_on_close,json=expireOnClose,proto3" json:"expire_on_close,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HeartbeatRequest) Reset() {
@@ -1914,9 +1914,9 @@ func (x *HeartbeatRequest) GetRenewals() []*RenewItem {
 	return nil
 }
 
-func (x *HeartbeatRequest) GetReleaseOnClose() bool {
+func (x *HeartbeatRequest) GetExpireOnClose() bool {
 	if x != nil {
-		return x.ReleaseOnClose
+		return x.ExpireOnClose
 	}
 	return false
 }
@@ -2221,12 +2221,12 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x13BatchSettleResponse\x123\n" +
 	"\aresults\x18\x01 \x03(\v2\x19.queuebox.v1.SettleResultR\aresults\x12;\n" +
 	"\vserver_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\xa2\x01\n" +
+	"serverTime\"\xa0\x01\n" +
 	"\x10HeartbeatRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x03R\bsequence\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x122\n" +
-	"\brenewals\x18\x04 \x03(\v2\x16.queuebox.v1.RenewItemR\brenewals\x12(\n" +
-	"\x10release_on_close\x18\x05 \x01(\bR\x0ereleaseOnClose\"\xf7\x01\n" +
+	"\brenewals\x18\x04 \x03(\v2\x16.queuebox.v1.RenewItemR\brenewals\x12&\n" +
+	"\x0fexpire_on_close\x18\x05 \x01(\bR\rexpireOnClose\"\xf7\x01\n" +
 	"\x11HeartbeatResponse\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x03R\bsequence\x122\n" +
 	"\aresults\x18\x02 \x03(\v2\x18.queuebox.v1.RenewResultR\aresults\x129\n" +
@@ -2241,12 +2241,12 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\vclaim_token\x18\x02 \x01(\tR\n" +
 	"claimToken\x12\x1d\n" +
 	"\n" +
-	"claim_lost\x18\x03 \x01(\bR\tclaimLost*\x82\x02\n" +
+	"claim_lost\x18\x03 \x01(\bR\tclaimLost*\x80\x02\n" +
 	"\vEmptyReason\x12\x1c\n" +
 	"\x18EMPTY_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17EMPTY_REASON_NONE_READY\x10\x01\x12\x17\n" +
-	"\x13EMPTY_REASON_PAUSED\x10\x02\x12\"\n" +
-	"\x1eEMPTY_REASON_CONCURRENCY_LIMIT\x10\x03\x12\x1b\n" +
+	"\x13EMPTY_REASON_PAUSED\x10\x02\x12 \n" +
+	"\x1cEMPTY_REASON_IN_FLIGHT_LIMIT\x10\x03\x12\x1b\n" +
 	"\x17EMPTY_REASON_RATE_LIMIT\x10\x04\x12\x19\n" +
 	"\x15EMPTY_REASON_DRAINING\x10\x06\x12\x1e\n" +
 	"\x1aEMPTY_REASON_QUEUE_UNKNOWN\x10\a\x12#\n" +

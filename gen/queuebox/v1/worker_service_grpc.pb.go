@@ -64,7 +64,7 @@ type WorkerServiceClient interface {
 	BatchSettle(ctx context.Context, in *BatchSettleRequest, opts ...grpc.CallOption) (*BatchSettleResponse, error)
 	// Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
 	// and cancellation requests, and to warn that it is about to close the stream (draining). Closing
-	// the stream does not affect any lease, unless release_on_close was set.
+	// the stream does not affect any lease, unless expire_on_close was set.
 	//
 	// The server sends its response headers when the stream opens, so a client may wait for them before
 	// it sends. Requests are processed one at a time, in order.
@@ -206,7 +206,7 @@ type WorkerServiceServer interface {
 	BatchSettle(context.Context, *BatchSettleRequest) (*BatchSettleResponse, error)
 	// Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
 	// and cancellation requests, and to warn that it is about to close the stream (draining). Closing
-	// the stream does not affect any lease, unless release_on_close was set.
+	// the stream does not affect any lease, unless expire_on_close was set.
 	//
 	// The server sends its response headers when the stream opens, so a client may wait for them before
 	// it sends. Requests are processed one at a time, in order.

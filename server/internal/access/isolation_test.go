@@ -246,7 +246,7 @@ func TestIsolation_FullBatchQueueRefusesOnlyItsPrincipal(t *testing.T) {
 	await := h.block(faults.Enqueue, 1)
 	h.flood(1, enqueue)
 	await()
-	h.requireRefused(h.flood(20, enqueue), 10, api.ReasonTooManyWaiters, "batches")
+	h.requireRefused(h.flood(20, enqueue), 10, api.ReasonOverloaded, "batches")
 	h.requireOtherWorks()
 	h.calls.Go(func() { _, _ = h.EnqueueOne(t.Context(), h.b, storage.NewMessage{Queue: "b", OrderingKey: "k"}) })
 	h.Eventually("the lane accepts the other principal", func() bool { return h.queued("enqueue_keyed") == 10*api.MaxBatchItems+1 })
@@ -258,7 +258,7 @@ func TestIsolation_WaitersAndStreamsLeaveRoomForOthers(t *testing.T) {
 	errs := h.flood(8, func(ctx context.Context, c access.Caller, _ int) error {
 		return replicatest.ErrorOf(h.Claim(ctx, c, broker.ClaimRequest{Queue: "a", Wait: time.Hour}))
 	})
-	h.requireRefused(errs, 4, api.ReasonTooManyWaiters, "waiters")
+	h.requireRefused(errs, 4, api.ReasonOverloaded, "waiters")
 	for i := range 2 {
 		h.OpenPipe(access.Caller{Principal: h.a.Principal, FairnessKey: i}).RoundTrip(&broker.HeartbeatRequest{Sequence: 1})
 	}
@@ -302,7 +302,7 @@ func TestIsolation_StreamMemoryLeavesRoomForOthers(t *testing.T) {
 	}
 	over := h.OpenPipe(h.a)
 	over.Requests <- large("a")
-	h.requireRefused(over.Result, 1, api.ReasonTooManyWaiters, "stream_memory")
+	h.requireRefused(over.Result, 1, api.ReasonOverloaded, "stream_memory")
 	h.requireOtherWorks()
 	require.Len(t, h.OpenPipe(h.b).RoundTrip(large("b")).Renewed.Items, api.MaxBatchItems)
 }

@@ -28,10 +28,10 @@ func (a *Admin) GetBatch(ctx context.Context, c access.Caller, queue, key string
 	return a.broker.ReadBatch(ctx, ref)
 }
 
-// ReleaseBatch stops the dead and cancelled members of a batch from holding its callbacks.
-func (a *Admin) ReleaseBatch(ctx context.Context, c access.Caller, queue, key string) (b storage.Batch, err error) {
+// AcceptBatchFailures stops the dead and cancelled members of a batch from holding its callbacks.
+func (a *Admin) AcceptBatchFailures(ctx context.Context, c access.Caller, queue, key string) (b storage.Batch, err error) {
 	defer api.WrapError(ctx, &err)
-	if ctx, err = a.access.Begin(ctx, &c, access.ActReleaseBatch); err != nil {
+	if ctx, err = a.access.Begin(ctx, &c, access.ActAcceptBatchFailures); err != nil {
 		return b, err
 	}
 	defer func() { a.access.Audit(ctx, c, queue, err, "dead", b.Outcome.Dead, "cancelled", b.Outcome.Cancelled) }()

@@ -17,8 +17,8 @@ import (
 
 // Errors of the packages that batch writes and dispatch claims. [AsError] classifies them.
 var (
-	// ErrTooManyWaiters reports that the caller's share of the waiting claims is in use.
-	ErrTooManyWaiters = errors.New("too many waiting claims")
+	// ErrWaiterLimit reports that the caller's share of the waiting claims is in use.
+	ErrWaiterLimit = errors.New("too many waiting claims")
 	// ErrClaimIDReused reports that the claim id belongs to another worker.
 	ErrClaimIDReused = errors.New("claim id belongs to another worker")
 	// ErrLaneFull reports that a call was rejected, without effect, because too many calls of its
@@ -43,7 +43,7 @@ const (
 	ReasonInvalidArgument      Reason = "INVALID_ARGUMENT"
 	ReasonPayloadTooLarge      Reason = "PAYLOAD_TOO_LARGE"
 	ReasonLeaseOutOfRange      Reason = "LEASE_OUT_OF_RANGE"
-	ReasonTooManyWaiters       Reason = "TOO_MANY_WAITERS"
+	ReasonOverloaded           Reason = "OVERLOADED"
 	ReasonQueueFull            Reason = "QUEUE_FULL"
 	ReasonQueueLimit           Reason = "QUEUE_LIMIT"
 	ReasonPrincipalLimit       Reason = "PRINCIPAL_LIMIT"
@@ -70,7 +70,7 @@ func (r Reason) RetryDelay() time.Duration {
 		return 100 * time.Millisecond
 	case ReasonStorageUnavailable:
 		return 500 * time.Millisecond
-	case ReasonIssuerUnavailable, ReasonTooManyWaiters, ReasonPrincipalLimit:
+	case ReasonIssuerUnavailable, ReasonOverloaded, ReasonPrincipalLimit:
 		return time.Second
 	case ReasonQueueFull:
 		return 5 * time.Second
@@ -194,10 +194,10 @@ func AsError(err error) *Error {
 		e = Errorf(ReasonStorageUnavailable, "the database is unreachable or rejected the transaction; nothing changed; retry the request")
 	case errors.Is(err, storage.ErrSchema):
 		e = Errorf(ReasonStorageUnavailable, "the database schema is missing or incomplete; if a restore is in progress, wait for it; otherwise run queuebox-server doctor")
-	case errors.Is(err, ErrTooManyWaiters):
-		e = Errorf(ReasonTooManyWaiters, "too many claims are waiting on this server; claim more messages per request, raise --max-waiters or add a replica")
+	case errors.Is(err, ErrWaiterLimit):
+		e = Errorf(ReasonOverloaded, "too many claims are waiting on this server; claim more messages per request, raise --max-waiters or add a replica")
 	case errors.Is(err, ErrLaneFull):
-		e = Errorf(ReasonTooManyWaiters, "too many requests are waiting for the database; nothing changed; retry later, use batch requests or add a replica")
+		e = Errorf(ReasonOverloaded, "too many requests are waiting for the database; nothing changed; retry later, use batch requests or add a replica")
 	case errors.Is(err, ErrClaimIDReused):
 		e = Errorf(ReasonClaimIDReused, "claim_id was already used by another worker_id; generate a new claim_id for each claim and reuse it only for retries")
 	case errors.Is(err, storage.ErrMessageNotFound):

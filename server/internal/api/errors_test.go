@@ -9,9 +9,9 @@ import (
 
 func TestErrors_OfInternalPackagesAreClassified(t *testing.T) {
 	for err, reason := range map[error]Reason{
-		ErrTooManyWaiters: ReasonTooManyWaiters,
-		ErrLaneFull:       ReasonTooManyWaiters,
-		ErrClaimIDReused:  ReasonClaimIDReused,
+		ErrWaiterLimit:   ReasonOverloaded,
+		ErrLaneFull:      ReasonOverloaded,
+		ErrClaimIDReused: ReasonClaimIDReused,
 	} {
 		require.Equal(t, reason, AsError(fmt.Errorf("claim: %w", err)).Reason, err)
 	}

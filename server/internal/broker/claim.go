@@ -40,7 +40,7 @@ const (
 	NotEmpty EmptyReason = iota
 	EmptyNoneReady
 	EmptyPaused
-	EmptyConcurrencyLimit
+	EmptyInFlightLimit
 	EmptyRateLimit
 	_ // the API has no value 5
 	EmptyDraining
@@ -206,7 +206,7 @@ func (b *Broker) emptyReason(ctx context.Context, c access.Caller, queue string,
 	case q.Paused:
 		return EmptyPaused
 	case got.Empty == dispatch.InFlightLimit:
-		return EmptyConcurrencyLimit
+		return EmptyInFlightLimit
 	case got.Empty == dispatch.RateLimit:
 		return EmptyRateLimit
 	}

@@ -45,9 +45,9 @@ type HeartbeatRequest struct {
 	Sequence int64
 	Queue    string
 	Renewals []Renewal
-	// ReleaseOnClose, once set by any request, ends the leases that were last renewed on the stream
+	// ExpireOnClose, once set by any request, ends the leases that were last renewed on the stream
 	// when the worker closes it or disconnects. Their attempts still count.
-	ReleaseOnClose bool
+	ExpireOnClose bool
 }
 
 // HeartbeatResponse answers the request with the same Sequence. If Sequence is zero, it instead
@@ -80,8 +80,8 @@ type session struct {
 	// so that askToReconnect does not block when sendQueue is full.
 	drainSignal chan *HeartbeatResponse
 	// stalled is closed when a Send exceeds sendTimeout.
-	stalled        chan struct{}
-	releaseOnClose atomic.Bool
+	stalled       chan struct{}
+	expireOnClose atomic.Bool
 }
 
 type outgoing struct {
@@ -124,7 +124,7 @@ func (b *Broker) Heartbeat(ctx context.Context, c access.Caller, stream Stream) 
 	defer s.watch.Close()
 
 	closedByWorker, err := s.serve(ctx, stream)
-	if closedByWorker && s.releaseOnClose.Load() {
+	if closedByWorker && s.expireOnClose.Load() {
 		s.endLeases(ctx)
 	}
 	return err
@@ -225,8 +225,8 @@ func (r *HeartbeatRequest) validate() error {
 // process applies one request. If storage fails, it reports the error on each item. The stream stays
 // open, because the worker may still hold its claims.
 func (s *session) process(ctx context.Context, req *HeartbeatRequest) (*HeartbeatResponse, error) {
-	if req.ReleaseOnClose {
-		s.releaseOnClose.Store(true)
+	if req.ExpireOnClose {
+		s.expireOnClose.Store(true)
 	}
 
 	renewed, err := s.renew(ctx, s.caller, req.Queue, req.Renewals, s.watch)
@@ -316,5 +316,5 @@ func (s *session) askToReconnect(ctx context.Context) <-chan time.Time {
 // the stream in the metrics.
 func (s *session) stalledError() error {
 	s.metrics.SlowStreams.Inc()
-	return api.Errorf(api.ReasonTooManyWaiters, "stream closed: the client did not read a response for %v; open a new stream and keep reading it", s.sendTimeout)
+	return api.Errorf(api.ReasonOverloaded, "stream closed: the client did not read a response for %v; open a new stream and keep reading it", s.sendTimeout)
 }

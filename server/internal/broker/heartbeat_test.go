@@ -43,7 +43,7 @@ func TestHeartbeat_LargeRequestsAreRejectedAtMemoryLimit(t *testing.T) {
 	before := h.Snapshot()
 
 	heartbeat.Requests <- large
-	_ = replicatest.RequireReason(t, <-heartbeat.Result, api.ReasonTooManyWaiters)
+	_ = replicatest.RequireReason(t, <-heartbeat.Result, api.ReasonOverloaded)
 	require.Equal(t, limit, replicatest.Count(h.Metrics.StreamBytes))
 	require.Equal(t, before, h.Snapshot())
 	require.NoError(t, small.RoundTrip(&broker.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: renewal}).Renewed.Items[0].Err)
@@ -63,7 +63,7 @@ func flood(t *testing.T, p *replicatest.Pipe) (accepted int) {
 		select {
 		case p.Requests <- &broker.HeartbeatRequest{Sequence: 1}:
 		case err := <-p.Result:
-			_ = replicatest.RequireReason(t, err, api.ReasonTooManyWaiters)
+			_ = replicatest.RequireReason(t, err, api.ReasonOverloaded)
 			return accepted
 		}
 	}

@@ -117,7 +117,7 @@ func (a *streamAccount) admit(n int64) error {
 		underPressure := !a.hasRoomLocked() || m.used >= m.limit
 		exceedsShare := used+n > limit || m.byKey[a.key]+n > limit/2
 		if underPressure && exceedsShare {
-			return api.Errorf(api.ReasonTooManyWaiters, "stream memory limit reached; this request (about %d bytes) was not applied; "+
+			return api.Errorf(api.ReasonOverloaded, "stream memory limit reached; this request (about %d bytes) was not applied; "+
 				"resend it on a new stream, send smaller requests or raise --max-stream-bytes", n)
 		}
 	}

@@ -52,7 +52,7 @@ func (r WaitResult) Finished() bool {
 //
 // WaitMessage fails with [api.ReasonMessageNotFound] if the message does not exist or is deleted, and
 // with [api.ReasonDraining] if the broker starts to shut down during the wait. It fails with
-// [api.ReasonTooManyWaiters] or [api.ReasonPrincipalLimit] if too many calls are already waiting.
+// [api.ReasonOverloaded] or [api.ReasonPrincipalLimit] if too many calls are already waiting.
 func (b *Broker) WaitMessage(ctx context.Context, c access.Caller, t api.Target, wait time.Duration) (res WaitResult, err error) {
 	defer api.WrapError(ctx, &err)
 	if ctx, err = b.access.Begin(ctx, &c, access.ActWaitMessage); err != nil {
@@ -81,7 +81,7 @@ func (b *Broker) WaitMessage(ctx context.Context, c access.Caller, t api.Target,
 		}
 		defer release(&err)
 		if !b.dispatch.Reserve(ctx) {
-			return res, api.Errorf(api.ReasonTooManyWaiters, "too many calls are waiting on this server; retry later, raise --max-waiters or add a replica")
+			return res, api.Errorf(api.ReasonOverloaded, "too many calls are waiting on this server; retry later, raise --max-waiters or add a replica")
 		}
 		defer b.dispatch.Unreserve(ctx)
 	}

@@ -226,12 +226,12 @@ func TestWait_WaiterLimits(t *testing.T) {
 		limited.Principal.Limits.Waiters = 1
 		first := startWait(ctx, h, limited, target)
 		_ = replicatest.RequireReason(t, (<-startWait(ctx, h, limited, target)).err, api.ReasonPrincipalLimit)
-		_ = replicatest.RequireReason(t, (<-startWait(ctx, h, access.Caller{}, target)).err, api.ReasonTooManyWaiters)
+		_ = replicatest.RequireReason(t, (<-startWait(ctx, h, access.Caller{}, target)).err, api.ReasonOverloaded)
 
 		held := h.Take() // workers have the other half of the limit
 		go func() { _, _ = h.Claim(ctx, access.Caller{}, broker.ClaimRequest{Queue: "q", Wait: time.Minute}) }()
 		synctest.Wait()
-		_ = replicatest.RequireReason(t, replicatest.ErrorOf(h.Claim(ctx, access.Caller{}, broker.ClaimRequest{Queue: "q"})), api.ReasonTooManyWaiters)
+		_ = replicatest.RequireReason(t, replicatest.ErrorOf(h.Claim(ctx, access.Caller{}, broker.ClaimRequest{Queue: "q"})), api.ReasonOverloaded)
 
 		require.NoError(t, h.Apply(replicatest.Complete(held)))
 		require.NoError(t, (<-first).err)

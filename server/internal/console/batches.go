@@ -75,7 +75,7 @@ func (r *request) batchActions(card *batchCard) (actions []action) {
 		return actions
 	}
 	if b.Callbacks > 0 && b.Outcome.Dead+b.Outcome.Cancelled > 0 && !b.Accepted && !b.Cancelled {
-		actions = append(actions, action{Label: "Release batch", URL: link("/batch/release", "queue", ref.Queue, "batch", ref.Key)})
+		actions = append(actions, action{Label: "Accept failures", URL: link("/batch/accept-failures", "queue", ref.Queue, "batch", ref.Key)})
 	}
 	if b.Callbacks+b.Unfinished > 0 {
 		actions = append(actions, action{Label: "Cancel batch", URL: link("/batch/cancel", "queue", ref.Queue, "batch", ref.Key)})
@@ -83,7 +83,7 @@ func (r *request) batchActions(card *batchCard) (actions []action) {
 	return actions
 }
 
-// confirmBatch returns the page that asks whether to cancel a batch or else to release it.
+// confirmBatch returns the page that asks whether to cancel a batch or else to accept its failures.
 func (c *console) confirmBatch(cancel bool) func(*request) error {
 	return func(r *request) error {
 		record, err := c.Admin.GetBatch(r.ctx, r.caller, r.Queue, r.Param("batch"))
@@ -97,11 +97,11 @@ func (c *console) confirmBatch(cancel bool) func(*request) error {
 	}
 }
 
-func (c *console) releaseBatch(r *request) error {
-	if _, err := c.Admin.ReleaseBatch(r.ctx, r.caller, r.Queue, r.Param("batch")); err != nil {
+func (c *console) acceptBatchFailures(r *request) error {
+	if _, err := c.Admin.AcceptBatchFailures(r.ctx, r.caller, r.Queue, r.Param("batch")); err != nil {
 		return err
 	}
-	return c.finish(r, r.Queue, link("/queue", "queue", r.Queue, "done", "batch-released"))
+	return c.finish(r, r.Queue, link("/queue", "queue", r.Queue, "done", "batch-failures-accepted"))
 }
 
 func (c *console) cancelBatch(r *request) error {

@@ -82,38 +82,38 @@ func New(cfg Config) http.Handler {
 	c := &console{Config: cfg, pages: parsePages()}
 	mux := http.NewServeMux()
 	for pattern, h := range map[string]func(*request) error{
-		"GET /{$}":              c.overview,
-		"GET /queue":            c.queue,
-		"POST /queue/pause":     c.setPaused(true),
-		"POST /queue/resume":    c.setPaused(false),
-		"POST /queue/delete":    c.deleteQueue,
-		"GET /settings":         c.settings,
-		"POST /settings":        c.saveSettings,
-		"POST /group/pause":     c.setGroupPaused(true),
-		"POST /group/resume":    c.setGroupPaused(false),
-		"GET /enqueue":          c.enqueueForm,
-		"POST /enqueue":         c.enqueue,
-		"GET /messages":         c.messages,
-		"POST /messages":        c.searchMessages,
-		"GET /message":          c.message,
-		"GET /message/data":     c.download,
-		"GET /dead-letters":     c.deadLetters,
-		"POST /bulk/preview":    c.previewBulk,
-		"POST /bulk/run":        c.runBulk,
-		"GET /batch/release":    c.confirmBatch(false),
-		"POST /batch/release":   c.releaseBatch,
-		"GET /batch/cancel":     c.confirmBatch(true),
-		"POST /batch/cancel":    c.cancelBatch,
-		"GET /refused":          c.refused,
-		"POST /refused/retry":   c.retryRefused,
-		"GET /workers":          c.workers,
-		"GET /schedules":        c.schedules,
-		"POST /schedule/pause":  c.setSchedulePaused(true),
-		"POST /schedule/resume": c.setSchedulePaused(false),
-		"POST /schedule/run":    c.runSchedule,
-		"GET /relay":            c.relay,
-		"GET /system":           c.system,
-		"/":                     c.notFound,
+		"GET /{$}":                    c.overview,
+		"GET /queue":                  c.queue,
+		"POST /queue/pause":           c.setPaused(true),
+		"POST /queue/resume":          c.setPaused(false),
+		"POST /queue/delete":          c.deleteQueue,
+		"GET /settings":               c.settings,
+		"POST /settings":              c.saveSettings,
+		"POST /group/pause":           c.setGroupPaused(true),
+		"POST /group/resume":          c.setGroupPaused(false),
+		"GET /enqueue":                c.enqueueForm,
+		"POST /enqueue":               c.enqueue,
+		"GET /messages":               c.messages,
+		"POST /messages":              c.searchMessages,
+		"GET /message":                c.message,
+		"GET /message/data":           c.download,
+		"GET /dead-letters":           c.deadLetters,
+		"POST /bulk/preview":          c.previewBulk,
+		"POST /bulk/run":              c.runBulk,
+		"GET /batch/accept-failures":  c.confirmBatch(false),
+		"POST /batch/accept-failures": c.acceptBatchFailures,
+		"GET /batch/cancel":           c.confirmBatch(true),
+		"POST /batch/cancel":          c.cancelBatch,
+		"GET /refused":                c.refused,
+		"POST /refused/retry":         c.retryRefused,
+		"GET /workers":                c.workers,
+		"GET /schedules":              c.schedules,
+		"POST /schedule/pause":        c.setSchedulePaused(true),
+		"POST /schedule/resume":       c.setSchedulePaused(false),
+		"POST /schedule/run":          c.runSchedule,
+		"GET /relay":                  c.relay,
+		"GET /system":                 c.system,
+		"/":                           c.notFound,
 	} {
 		mux.Handle(pattern, c.signedIn(h))
 	}
@@ -222,8 +222,8 @@ func (r *request) Notice() string {
 		return "The group is paused. Its running messages continue."
 	case "group-resumed":
 		return "The group is resumed."
-	case "batch-released":
-		return "The batch is released. Its callbacks run once no member is unfinished."
+	case "batch-failures-accepted":
+		return "The batch's failures are accepted. Its callbacks run once no member is unfinished."
 	case "batch-cancelled":
 		return "The batch is cancelled. The workers of its running members were asked to stop."
 	case "batch-partly-cancelled":

@@ -373,8 +373,8 @@ func (b *awaited) decisions() string {
 	if len(b.cycle) > 0 {
 		return fmt.Sprintf("To end the cycle, run `%s`.", api.QueueCommand("cancel --id="+wireid.Message(b.callback), b.ref.Queue))
 	}
-	release := api.QueueCommand("batch release", b.ref.Queue, key)
-	text := fmt.Sprintf("To run the callback without the failed members, run `%s`. To give up, run `%s`.", release, cancel)
+	accept := api.QueueCommand("batch accept-failures", b.ref.Queue, key)
+	text := fmt.Sprintf("To run the callback without the failed members, run `%s`. To give up, run `%s`.", accept, cancel)
 	if b.deadIn == "" {
 		return text
 	}

@@ -81,7 +81,7 @@ func TestBatches_ExplainFindsTheDeadMemberThatHoldsACallback(t *testing.T) {
 		require.True(t, f.Problem)
 		require.Equal(t, id, f.MessageID)
 		require.Equal(t, `queuebox-server redrive --batch-key='-it'\''s' --batch-queue=q parts`, f.Command)
-		require.Regexp(t, `^held by batch "-it's", which has 1 dead member\. .*redrive .* parts.*batch release q .*batch cancel q `, s.blockers(id)[0])
+		require.Regexp(t, `^held by batch "-it's", which has 1 dead member\. .*redrive .* parts.*batch accept-failures q .*batch cancel q `, s.blockers(id)[0])
 	})
 }
 
@@ -103,7 +103,7 @@ func TestBatches_ExplainSuggestsNoCommandThatWouldDecideForTheOwner(t *testing.T
 		f := s.findings()[0]
 		require.Equal(t, api.CauseCallbackHeld, f.Cause)
 		require.Empty(t, f.Command, "a redrive cannot release the callback")
-		require.Regexp(t, "redrive .*batch release", f.Description, "but it saves the dead member's work")
+		require.Regexp(t, "redrive .*batch accept-failures", f.Description, "but it saves the dead member's work")
 
 		// A cancellation was interrupted after its first step.
 		q, err := s.Store.GetQueue(t.Context(), "q")

@@ -28,12 +28,12 @@ func (s *producerService) CancelBatch(ctx context.Context, req *queueboxv1.Cance
 	}, nil
 }
 
-func (s *producerService) ReleaseBatch(ctx context.Context, req *queueboxv1.ReleaseBatchRequest) (*queueboxv1.ReleaseBatchResponse, error) {
-	b, err := s.admin.ReleaseBatch(ctx, s.caller(ctx), req.GetQueue(), req.GetBatchKey())
+func (s *producerService) AcceptBatchFailures(ctx context.Context, req *queueboxv1.AcceptBatchFailuresRequest) (*queueboxv1.AcceptBatchFailuresResponse, error) {
+	b, err := s.admin.AcceptBatchFailures(ctx, s.caller(ctx), req.GetQueue(), req.GetBatchKey())
 	if err != nil {
 		return nil, err
 	}
-	return &queueboxv1.ReleaseBatchResponse{Batch: toBatch(req.GetQueue(), req.GetBatchKey(), &b)}, nil
+	return &queueboxv1.AcceptBatchFailuresResponse{Batch: toBatch(req.GetQueue(), req.GetBatchKey(), &b)}, nil
 }
 
 func toBatch(queue, key string, b *storage.Batch) *queueboxv1.Batch {

@@ -32,10 +32,10 @@ func (s heartbeatStream) Recv() (*broker.HeartbeatRequest, error) {
 		return nil, markDisconnect(err)
 	}
 	return &broker.HeartbeatRequest{
-		Sequence:       req.GetSequence(),
-		Queue:          req.GetQueue(),
-		Renewals:       convertAll(req.GetRenewals(), fromRenewal),
-		ReleaseOnClose: req.GetReleaseOnClose(),
+		Sequence:      req.GetSequence(),
+		Queue:         req.GetQueue(),
+		Renewals:      convertAll(req.GetRenewals(), fromRenewal),
+		ExpireOnClose: req.GetExpireOnClose(),
 	}, nil
 }
 
@@ -48,7 +48,7 @@ func (s heartbeatStream) Send(r *broker.HeartbeatResponse) error {
 
 // markDisconnect wraps err with broker.ErrDisconnected if err means that the client has
 // disconnected. On that error, the broker ends the stream's leases if the worker set
-// release_on_close (T3).
+// expire_on_close (T3).
 func markDisconnect(err error) error {
 	if c := status.Code(err); c == codes.Canceled || c == codes.DeadlineExceeded || c == codes.Unavailable {
 		return fmt.Errorf("%w: %w", broker.ErrDisconnected, err)

@@ -83,7 +83,7 @@ func (r *Resource) Acquire(ctx context.Context, p *auth.Principal, rpc string, n
 
 // LimitError returns the error for a call that found no room in the named shared resource.
 func LimitError(p *auth.Principal, limit, advice string) error {
-	e := &api.Error{Reason: api.ReasonTooManyWaiters, Message: "the server reached its limit", Metadata: map[string]string{"limit": limit}}
+	e := &api.Error{Reason: api.ReasonOverloaded, Message: "the server reached its limit", Metadata: map[string]string{"limit": limit}}
 	if p != nil {
 		e.Reason = api.ReasonPrincipalLimit
 		e.Message = fmt.Sprintf("principal %q reached its share", p.Name)

@@ -37,7 +37,7 @@ func codeOf(r api.Reason) codes.Code {
 		return codes.AlreadyExists
 	case api.ReasonInvalidArgument, api.ReasonPayloadTooLarge, api.ReasonLeaseOutOfRange:
 		return codes.InvalidArgument
-	case api.ReasonTooManyWaiters, api.ReasonQueueFull, api.ReasonQueueLimit, api.ReasonScheduleLimit, api.ReasonPrincipalLimit:
+	case api.ReasonOverloaded, api.ReasonQueueFull, api.ReasonQueueLimit, api.ReasonScheduleLimit, api.ReasonPrincipalLimit:
 		return codes.ResourceExhausted
 	case api.ReasonStorageUnavailable, api.ReasonDraining, api.ReasonIssuerUnavailable:
 		return codes.Unavailable

@@ -61,7 +61,7 @@ func TestLimits_LargeBodiesWaitForMemory(t *testing.T) {
 		_, err = read(freeBytes, -1)
 		require.NoError(t, err, "a small body needs no reservation")
 		_, err = read(size/4, size/4)
-		require.Equal(t, api.ReasonTooManyWaiters, api.AsError(err).Reason)
+		require.Equal(t, api.ReasonOverloaded, api.AsError(err).Reason)
 
 		done := make(chan error)
 		go func() {
@@ -102,7 +102,7 @@ func TestLimits_LongListsWaitForMemory(t *testing.T) {
 		release, err := items.Acquire(t.Context(), nil, "", 1e9)
 		require.NoError(t, err)
 		_, err = items.Acquire(t.Context(), nil, "", freeItems+1)
-		require.Equal(t, api.ReasonTooManyWaiters, api.AsError(err).Reason)
+		require.Equal(t, api.ReasonOverloaded, api.AsError(err).Reason)
 		release()
 		_, err = items.Acquire(t.Context(), nil, "", freeItems+1)
 		require.NoError(t, err)

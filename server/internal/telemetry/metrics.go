@@ -104,7 +104,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 		"[STABLE] New dead letters from any source: `rejected` (by a worker), `attempts_exhausted`, "+
 			"`lease_expired` (on the last attempt), `expired` or `idempotency_key_reused` (by a client transaction).", "queue", "reason")
 	m.reclaims = m.Vec("queuebox_leases_reclaimed_total",
-		"[STABLE] Expired leases, including those ended by `release_on_close`, counted when the message is claimed "+
+		"[STABLE] Expired leases, including those ended by `expire_on_close`, counted when the message is claimed "+
 			"again or swept.", "queue")
 
 	m.ingested = m.Vec("queuebox_client_tx_ingested_total",
@@ -156,7 +156,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 	m.panics = m.counter("queuebox_panics_total",
 		"Recovered panics, each of which is a bug. The log has the stack trace under the call's `error_id`.")
 	m.StreamLeasesEnded = m.counter("queuebox_stream_leases_ended_total",
-		"Leases ended by `release_on_close`, as when workers exit without settling.")
+		"Leases ended by `expire_on_close`, as when workers exit without settling.")
 	m.SlowStreams = m.counter("queuebox_slow_streams_closed_total",
 		"Streams closed because the client did not read for 10 seconds.")
 	m.listenConnected = m.gauge("queuebox_listen_connected",
@@ -169,7 +169,7 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 			"server pauses reading.")
 
 	m.batchRejections = m.Enum("queuebox_batch_rejected_total",
-		"Requests rejected with `TOO_MANY_WAITERS` because their lane was full. A lane holds 20,000 messages or 64 "+
+		"Requests rejected with `OVERLOADED` because their lane was full. A lane holds 20,000 messages or 64 "+
 			"MiB, and one client connection may use half of that.", "lane", lanes...)
 	m.batchSplits = m.Enum("queuebox_batch_splits_total",
 		"Failed batches that were split and retried, usually because another transaction had locked an idempotency "+

@@ -76,7 +76,7 @@ var processKeys sync.Map //nolint:gochecknoglobals // all workers of a process m
 
 // Run runs the worker until ctx is done.
 func (w *AdvisoryWorker[W]) Run(ctx context.Context) error {
-	w.Config.ReleaseOnClose = true
+	w.Config.ExpireOnClose = true
 	err := w.prepare(ctx)
 	handler := w.lockInProcess
 	if err == nil && w.sql.Dialect != SQLite {

@@ -165,9 +165,9 @@ class AsyncQueue(BaseQueue[T, R]):
         """
         return await self._run_async(partial(self._batches.cancel, key))
 
-    async def release_batch(self, key: str) -> Batch:
+    async def accept_batch_failures(self, key: str) -> Batch:
         """Stops a batch's dead and cancelled members from holding its callbacks."""
-        return await self._run_async(partial(self._batches.release, key))
+        return await self._run_async(partial(self._batches.accept_failures, key))
 
     async def enqueue_in(
         self, connection: object, data: T, **options: Unpack[EnqueueOptions]

@@ -51,7 +51,7 @@ class EnqueueOptions(TypedDict, total=False):
     """Holds the message until this batch of its queue has no unfinished member, so enqueue it after
     the members. Cannot be combined with `ordering_key`, `expire_time` or membership of it."""
     require_success: bool | None
-    """Makes dead and cancelled members hold a callback too. See `release_batch`."""
+    """Makes dead and cancelled members hold a callback too. See `accept_batch_failures`."""
     leave_group: bool | None
     """Keeps a follow-up out of the completed message's group."""
     leave_batch: bool | None

@@ -101,9 +101,9 @@ class Batches:
         request = pb.GetBatchRequest(queue=self._queue, batch_key=_checked(key))
         return _convert((await self._call("GetBatch", request)).batch)
 
-    async def release(self, key: str) -> Batch:
-        request = pb.ReleaseBatchRequest(queue=self._queue, batch_key=_checked(key))
-        return _convert((await self._call("ReleaseBatch", request)).batch)
+    async def accept_failures(self, key: str) -> Batch:
+        request = pb.AcceptBatchFailuresRequest(queue=self._queue, batch_key=_checked(key))
+        return _convert((await self._call("AcceptBatchFailures", request)).batch)
 
     async def cancel(self, key: str) -> Batch:
         request = pb.CancelBatchRequest(queue=self._queue, batch_key=_checked(key))

@@ -21,7 +21,7 @@ _TEMPORARY_CODES = {
 }
 # gRPC reports the HTTP statuses 404 and 403 with the first two codes.
 _PROXY_CODES = {Code.UNIMPLEMENTED, Code.PERMISSION_DENIED, Code.RESOURCE_EXHAUSTED}
-_THROTTLED_REASONS = {ErrorReason.TOO_MANY_WAITERS, ErrorReason.PRINCIPAL_LIMIT}
+_THROTTLED_REASONS = {ErrorReason.OVERLOADED, ErrorReason.PRINCIPAL_LIMIT}
 # The packages whose frames lie between a worker and its handler.
 _HANDLER_CALLERS = {"queuebox", "asgiref", "asyncio", "concurrent", "contextlib"}
 CLAIM_ENDED_REASONS = {

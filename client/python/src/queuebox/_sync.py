@@ -163,9 +163,9 @@ class Queue(BaseQueue[T, R]):
         """
         return self._run(partial(self._batches.cancel, key))
 
-    def release_batch(self, key: str) -> Batch:
+    def accept_batch_failures(self, key: str) -> Batch:
         """Stops a batch's dead and cancelled members from holding its callbacks."""
-        return self._run(partial(self._batches.release, key))
+        return self._run(partial(self._batches.accept_failures, key))
 
     def enqueue_in(self, connection: object, data: T, **options: Unpack[EnqueueOptions]) -> str:
         """Stores a message when your transaction commits, without contacting the server.

@@ -298,7 +298,7 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	wait := w.until.Sub(w.since)
 	if !req.Uncounted {
 		if !d.take(ctx, d.slots) {
-			return Result{}, api.ErrTooManyWaiters
+			return Result{}, api.ErrWaiterLimit
 		}
 		defer d.slots.Release(w.user.Owner(), 1)
 	}

@@ -410,14 +410,14 @@ func TestDispatch_ScanReportsNextReadyTime(t *testing.T) {
 	})
 }
 
-func TestDispatch_TooManyWaiters(t *testing.T) {
+func TestDispatch_WaitersOverTheLimitAreRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := start(t, newFake(), func(c *Config) { c.MaxWaiters = 2 })
 		a := begin(t.Context(), d, request(time.Second))
 		b := begin(t.Context(), d, request(time.Second))
 		synctest.Wait()
 		c := <-begin(t.Context(), d, request(time.Second))
-		require.ErrorIs(t, c.err, api.ErrTooManyWaiters)
+		require.ErrorIs(t, c.err, api.ErrWaiterLimit)
 		require.NoError(t, (<-a).err)
 		require.NoError(t, (<-b).err)
 		require.NoError(t, (<-begin(t.Context(), d, request(0))).err, "capacity is available again")

@@ -62,11 +62,11 @@ func (p *Pipe) RoundTrip(r *broker.HeartbeatRequest) *broker.HeartbeatResponse {
 	return <-p.Responses
 }
 
-// OpenHeartbeat opens a stream with ReleaseOnClose, and renews a claim of queue "q" on it.
+// OpenHeartbeat opens a stream with ExpireOnClose, and renews a claim of queue "q" on it.
 func (h *Replica) OpenHeartbeat(c access.Caller, m storage.Claimed) *Pipe {
 	h.T.Helper()
 	p := h.OpenPipe(c)
-	req := &broker.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []broker.Renewal{{Claim: api.RefOf(m)}}, ReleaseOnClose: true}
+	req := &broker.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []broker.Renewal{{Claim: api.RefOf(m)}}, ExpireOnClose: true}
 	require.NoError(h.T, p.RoundTrip(req).Renewed.Items[0].Err)
 	return p
 }

@@ -185,8 +185,8 @@ func (d *driver) batch(ctx context.Context, q *queuebox.ResultQueue[any, any], c
 		return object{"key": started.Key, "ids": ids, "id": started.Callback.MessageID, "duplicate": started.Callback.Duplicate}, err
 	case "get":
 		b.Batch, err = q.GetBatch(ctx, c.Key)
-	case "release":
-		b.Batch, err = q.ReleaseBatch(ctx, c.Key)
+	case "accept_failures":
+		b.Batch, err = q.AcceptBatchFailures(ctx, c.Key)
 	default:
 		b, err = q.CancelBatch(ctx, c.Key)
 	}

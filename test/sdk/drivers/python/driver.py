@@ -326,7 +326,12 @@ async def schedule(queue: Any, c: Object) -> Object:
 
 async def batch_call(queue: Any, c: Object) -> Object:
     if c["action"] != "start":
-        batch = await done(getattr(queue, f"{c['action']}_batch")(c["key"]))
+        method = {
+            "get": queue.get_batch,
+            "cancel": queue.cancel_batch,
+            "accept_failures": queue.accept_batch_failures,
+        }[c["action"]]
+        batch = await done(method(c["key"]))
         return {
             "batch": {**vars(batch), "create_time": None},
             "skipped_queues": batch.skipped_queues,

@@ -394,7 +394,7 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
     const queue = taskOf(c.queue, codec, message);
     switch (c.action) {
       case "get":
-      case "release":
+      case "accept_failures":
         return { batch: batchOf(await queue[`${c.action}Batch`](key)) };
       case "cancel": {
         const batch = await queue.cancelBatch(key);

@@ -217,7 +217,7 @@ class CancelBatchResponse(_message.Message):
     skipped_queues: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, batch: _Optional[_Union[Batch, _Mapping]] = ..., more: bool = ..., resume_token: _Optional[str] = ..., skipped_queues: _Optional[_Iterable[str]] = ...) -> None: ...
 
-class ReleaseBatchRequest(_message.Message):
+class AcceptBatchFailuresRequest(_message.Message):
     __slots__ = ("queue", "batch_key")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     BATCH_KEY_FIELD_NUMBER: _ClassVar[int]
@@ -225,7 +225,7 @@ class ReleaseBatchRequest(_message.Message):
     batch_key: str
     def __init__(self, queue: _Optional[str] = ..., batch_key: _Optional[str] = ...) -> None: ...
 
-class ReleaseBatchResponse(_message.Message):
+class AcceptBatchFailuresResponse(_message.Message):
     __slots__ = ("batch",)
     BATCH_FIELD_NUMBER: _ClassVar[int]
     batch: Batch

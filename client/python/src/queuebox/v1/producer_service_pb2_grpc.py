@@ -45,10 +45,10 @@ class ProducerServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_producer__service__pb2.CancelBatchRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_producer__service__pb2.CancelBatchResponse.FromString,
                 )
-        self.ReleaseBatch = channel.unary_unary(
-                '/queuebox.v1.ProducerService/ReleaseBatch',
-                request_serializer=queuebox_dot_v1_dot_producer__service__pb2.ReleaseBatchRequest.SerializeToString,
-                response_deserializer=queuebox_dot_v1_dot_producer__service__pb2.ReleaseBatchResponse.FromString,
+        self.AcceptBatchFailures = channel.unary_unary(
+                '/queuebox.v1.ProducerService/AcceptBatchFailures',
+                request_serializer=queuebox_dot_v1_dot_producer__service__pb2.AcceptBatchFailuresRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_producer__service__pb2.AcceptBatchFailuresResponse.FromString,
                 )
         self.DeclareQueue = channel.unary_unary(
                 '/queuebox.v1.ProducerService/DeclareQueue',
@@ -110,10 +110,10 @@ class ProducerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def ReleaseBatch(self, request, context):
-        """ReleaseBatch stops the dead and cancelled members of a batch from holding its callbacks, which
-        still wait for the unfinished ones. It requires the producer role on the home queue, and is safe
-        to retry.
+    def AcceptBatchFailures(self, request, context):
+        """AcceptBatchFailures lets the callbacks that have require_success run even though members of the
+        batch are dead or cancelled, now or later. The callbacks still wait for unfinished members. The
+        call requires the producer role on the home queue, and is safe to retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -163,10 +163,10 @@ def add_ProducerServiceServicer_to_server(servicer, server):
                     request_deserializer=queuebox_dot_v1_dot_producer__service__pb2.CancelBatchRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_producer__service__pb2.CancelBatchResponse.SerializeToString,
             ),
-            'ReleaseBatch': grpc.unary_unary_rpc_method_handler(
-                    servicer.ReleaseBatch,
-                    request_deserializer=queuebox_dot_v1_dot_producer__service__pb2.ReleaseBatchRequest.FromString,
-                    response_serializer=queuebox_dot_v1_dot_producer__service__pb2.ReleaseBatchResponse.SerializeToString,
+            'AcceptBatchFailures': grpc.unary_unary_rpc_method_handler(
+                    servicer.AcceptBatchFailures,
+                    request_deserializer=queuebox_dot_v1_dot_producer__service__pb2.AcceptBatchFailuresRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_producer__service__pb2.AcceptBatchFailuresResponse.SerializeToString,
             ),
             'DeclareQueue': grpc.unary_unary_rpc_method_handler(
                     servicer.DeclareQueue,
@@ -287,7 +287,7 @@ class ProducerService(object):
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
     @staticmethod
-    def ReleaseBatch(request,
+    def AcceptBatchFailures(request,
             target,
             options=(),
             channel_credentials=None,
@@ -297,9 +297,9 @@ class ProducerService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.ProducerService/ReleaseBatch',
-            queuebox_dot_v1_dot_producer__service__pb2.ReleaseBatchRequest.SerializeToString,
-            queuebox_dot_v1_dot_producer__service__pb2.ReleaseBatchResponse.FromString,
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.ProducerService/AcceptBatchFailures',
+            queuebox_dot_v1_dot_producer__service__pb2.AcceptBatchFailuresRequest.SerializeToString,
+            queuebox_dot_v1_dot_producer__service__pb2.AcceptBatchFailuresResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

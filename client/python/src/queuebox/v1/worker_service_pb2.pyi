@@ -14,7 +14,7 @@ class EmptyReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EMPTY_REASON_UNSPECIFIED: _ClassVar[EmptyReason]
     EMPTY_REASON_NONE_READY: _ClassVar[EmptyReason]
     EMPTY_REASON_PAUSED: _ClassVar[EmptyReason]
-    EMPTY_REASON_CONCURRENCY_LIMIT: _ClassVar[EmptyReason]
+    EMPTY_REASON_IN_FLIGHT_LIMIT: _ClassVar[EmptyReason]
     EMPTY_REASON_RATE_LIMIT: _ClassVar[EmptyReason]
     EMPTY_REASON_DRAINING: _ClassVar[EmptyReason]
     EMPTY_REASON_QUEUE_UNKNOWN: _ClassVar[EmptyReason]
@@ -31,7 +31,7 @@ class SettleOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
 EMPTY_REASON_UNSPECIFIED: EmptyReason
 EMPTY_REASON_NONE_READY: EmptyReason
 EMPTY_REASON_PAUSED: EmptyReason
-EMPTY_REASON_CONCURRENCY_LIMIT: EmptyReason
+EMPTY_REASON_IN_FLIGHT_LIMIT: EmptyReason
 EMPTY_REASON_RATE_LIMIT: EmptyReason
 EMPTY_REASON_DRAINING: EmptyReason
 EMPTY_REASON_QUEUE_UNKNOWN: EmptyReason
@@ -306,16 +306,16 @@ class BatchSettleResponse(_message.Message):
     def __init__(self, results: _Optional[_Iterable[_Union[SettleResult, _Mapping]]] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("sequence", "queue", "renewals", "release_on_close")
+    __slots__ = ("sequence", "queue", "renewals", "expire_on_close")
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     RENEWALS_FIELD_NUMBER: _ClassVar[int]
-    RELEASE_ON_CLOSE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_ON_CLOSE_FIELD_NUMBER: _ClassVar[int]
     sequence: int
     queue: str
     renewals: _containers.RepeatedCompositeFieldContainer[RenewItem]
-    release_on_close: bool
-    def __init__(self, sequence: _Optional[int] = ..., queue: _Optional[str] = ..., renewals: _Optional[_Iterable[_Union[RenewItem, _Mapping]]] = ..., release_on_close: bool = ...) -> None: ...
+    expire_on_close: bool
+    def __init__(self, sequence: _Optional[int] = ..., queue: _Optional[str] = ..., renewals: _Optional[_Iterable[_Union[RenewItem, _Mapping]]] = ..., expire_on_close: bool = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("sequence", "results", "revocations", "draining", "server_time")

@@ -143,7 +143,7 @@ class WorkerServiceServicer(object):
     def Heartbeat(self, request_iterator, context):
         """Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
         and cancellation requests, and to warn that it is about to close the stream (draining). Closing
-        the stream does not affect any lease, unless release_on_close was set.
+        the stream does not affect any lease, unless expire_on_close was set.
 
         The server sends its response headers when the stream opens, so a client may wait for them before
         it sends. Requests are processed one at a time, in order.

@@ -240,7 +240,7 @@ public final class Driver {
     String key = text(c, "key");
     return switch (text(c, "action")) {
       case "get" -> Map.of("batch", counts(queue.getBatch(key)));
-      case "release" -> Map.of("batch", counts(queue.releaseBatch(key)));
+      case "accept_failures" -> Map.of("batch", counts(queue.acceptBatchFailures(key)));
       case "cancel" -> {
         var result = queue.cancelBatch(key);
         yield Map.of("batch", counts(result.batch()), "skipped_queues", result.skippedQueues());

@@ -8,7 +8,7 @@ import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
 import dev.queuebox.v1.GetBatchRequest;
 import dev.queuebox.v1.ProducerServiceGrpc;
-import dev.queuebox.v1.ReleaseBatchRequest;
+import dev.queuebox.v1.AcceptBatchFailuresRequest;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.TreeSet;
@@ -85,10 +85,10 @@ record Batches(Producer producer) {
     return convert(producer.transport().callWithRetries(method, request.build(), true).getBatch());
   }
 
-  Batch release(String key) {
+  Batch acceptFailures(String key) {
     var request =
-        ReleaseBatchRequest.newBuilder().setQueue(producer.queue()).setBatchKey(checked(key));
-    var method = ProducerServiceGrpc.getReleaseBatchMethod();
+        AcceptBatchFailuresRequest.newBuilder().setQueue(producer.queue()).setBatchKey(checked(key));
+    var method = ProducerServiceGrpc.getAcceptBatchFailuresMethod();
     return convert(producer.transport().callWithRetries(method, request.build(), true).getBatch());
   }
 

@@ -223,8 +223,8 @@ public final class JobQueue<T, R> {
   }
 
   /** Stops the dead and cancelled members of a batch from holding its callbacks. */
-  public Batch releaseBatch(String key) {
-    return batches.release(key);
+  public Batch acceptBatchFailures(String key) {
+    return batches.acceptFailures(key);
   }
 
   /** Enqueues in a transaction. See {@link #enqueueIn(Connection, NewMessage)}. */

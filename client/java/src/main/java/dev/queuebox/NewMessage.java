@@ -80,7 +80,7 @@ public final class NewMessage<T> {
     return this;
   }
 
-  /** Sets whether dead and cancelled members hold a callback. See {@link JobQueue#releaseBatch}. */
+  /** Sets whether dead and cancelled members hold a callback. See {@link JobQueue#acceptBatchFailures}. */
   public NewMessage<T> requireSuccess(boolean require) {
     options.setRequireSuccess(require);
     return this;

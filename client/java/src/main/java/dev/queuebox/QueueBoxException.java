@@ -116,7 +116,7 @@ public final class QueueBoxException extends RuntimeException {
   boolean temporary() {
     return switch (code) {
       case UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED, INTERNAL, UNKNOWN -> true;
-      default -> reason.equals("TOO_MANY_WAITERS") || reason.equals("PRINCIPAL_LIMIT");
+      default -> reason.equals("OVERLOADED") || reason.equals("PRINCIPAL_LIMIT");
     };
   }
 }

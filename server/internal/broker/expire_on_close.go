@@ -13,7 +13,7 @@ import (
 // releasePageSize limits how many leases one storage call ends.
 const releasePageSize = 500
 
-// endLeases ends the leases that the stream still holds, as ReleaseOnClose requires (T3). If that
+// endLeases ends the leases that the stream still holds, as ExpireOnClose requires (T3). If that
 // fails, the leases expire at their normal time.
 func (s *session) endLeases(ctx context.Context) {
 	// Group the leases by queue id, because endLeasePage handles one queue at a time.

@@ -16,13 +16,13 @@ import (
 
 type heartbeat = queueboxv1.WorkerService_HeartbeatClient
 
-// releaseOnClose opens a stream with release_on_close, and renews the claims on it.
-func (h *harness) releaseOnClose(ctx context.Context, ms ...*queueboxv1.ClaimedMessage) heartbeat {
+// expireOnClose opens a stream with expire_on_close, and renews the claims on it.
+func (h *harness) expireOnClose(ctx context.Context, ms ...*queueboxv1.ClaimedMessage) heartbeat {
 	h.t.Helper()
 	stream, err := h.Heartbeat(ctx)
 	require.NoError(h.t, err)
 	for i, m := range ms {
-		req := &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []*queueboxv1.RenewItem{renewItem(m)}, ReleaseOnClose: i == 0}
+		req := &queueboxv1.HeartbeatRequest{Sequence: 1, Queue: "q", Renewals: []*queueboxv1.RenewItem{renewItem(m)}, ExpireOnClose: i == 0}
 		require.NoError(h.t, stream.Send(req))
 		out, err := stream.Recv()
 		require.NoError(h.t, err)
@@ -40,13 +40,13 @@ func (h *harness) halfClose(stream heartbeat) {
 }
 
 // Rules: T5
-func TestReleaseOnClose_WorkerThatWasAskedToReconnectKeepsItsLeases(t *testing.T) {
+func TestExpireOnClose_WorkerThatWasAskedToReconnectKeepsItsLeases(t *testing.T) {
 	for name, cause := range map[string]func(*harness){"shutdown": func(h *harness) { h.stop() }, "connection age": func(*harness) {}} {
 		t.Run(name, func(t *testing.T) {
 			withFakeClock(t, func(t *testing.T, h *harness) {
 				h.enqueueMany(1)
 				m := h.claim()
-				stream := h.releaseOnClose(h.ctx(), m)
+				stream := h.expireOnClose(h.ctx(), m)
 				var wg sync.WaitGroup
 				defer wg.Wait()
 				wg.Go(func() { cause(h) })
@@ -68,7 +68,7 @@ func TestReleaseOnClose_WorkerThatWasAskedToReconnectKeepsItsLeases(t *testing.T
 // Closing the stream ends its leases. The deliveries still count toward max_attempts.
 //
 // Rules: T3
-func TestReleaseOnClose(t *testing.T) {
+func TestExpireOnClose(t *testing.T) {
 	for _, name := range []string{"half-close", "cancelled"} {
 		t.Run(name, func(t *testing.T) {
 			h := serve(t)
@@ -77,7 +77,7 @@ func TestReleaseOnClose(t *testing.T) {
 			defer cancel()
 			ms := []*queueboxv1.ClaimedMessage{h.claim(), h.claim(), h.claim(), h.claim(), h.claim()}
 			// The stream never sees message 0. Unary calls then renew message 2 and complete message 3.
-			stream := h.releaseOnClose(ctx, ms[1:]...)
+			stream := h.expireOnClose(ctx, ms[1:]...)
 			_, err := h.Renew(h.ctx(), &queueboxv1.RenewRequest{Queue: "q", MessageId: ms[2].GetMessage().GetMessageId(), ClaimToken: ms[2].GetClaimToken(), LeaseMs: 90_000})
 			require.NoError(t, err)
 			_, err = h.Complete(h.ctx(), completeItem(ms[3]).GetComplete())
@@ -112,11 +112,11 @@ func TestReleaseOnClose(t *testing.T) {
 }
 
 // Rules: C18
-func TestReleaseOnClose_DeadLettersLastAttempt(t *testing.T) {
+func TestExpireOnClose_DeadLettersLastAttempt(t *testing.T) {
 	h := serve(t)
 	out, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", MaxAttempts: 1})
 	require.NoError(t, err)
-	h.halfClose(h.releaseOnClose(h.ctx(), h.claim()))
+	h.halfClose(h.expireOnClose(h.ctx(), h.claim()))
 	h.eventually("the message is dead", func() bool {
 		m, err := h.GetMessage(h.ctx(), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: out.GetMessageId()})
 		require.NoError(t, err)
@@ -125,14 +125,14 @@ func TestReleaseOnClose_DeadLettersLastAttempt(t *testing.T) {
 }
 
 // Rules: T3
-func TestReleaseOnClose_IsBatchedAcrossStreams(t *testing.T) {
+func TestExpireOnClose_IsBatchedAcrossStreams(t *testing.T) {
 	const n = 20
 	h := serve(t)
 	ctx, cancel := context.WithCancel(h.ctx())
 	defer cancel()
 	for range n {
 		h.enqueueMany(1)
-		h.releaseOnClose(ctx, h.claim())
+		h.expireOnClose(ctx, h.claim())
 	}
 	renewals := 0
 	var first sync.Once

@@ -17,7 +17,7 @@ import (
 // close. The worker must therefore renew on the stream and keep it open while it shuts down (K7).
 //
 // Rules: T3
-func TestReleaseOnClose_KeepsTheStreamForRunningHandlers(t *testing.T) {
+func TestExpireOnClose_KeepsTheStreamForRunningHandlers(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	c := w.dial(t, w.addr, queuebox.WithDialOptions(grpc.WithChainUnaryInterceptor(
@@ -29,7 +29,7 @@ func TestReleaseOnClose_KeepsTheStreamForRunningHandlers(t *testing.T) {
 		})))
 	id := w.fill(t, c, 1)[0]
 	started, finish := make(chan struct{}, 2), make(chan struct{})
-	config := queuebox.WorkerConfig{ReleaseOnClose: true, Concurrency: 2, Lease: 9 * time.Second, StopTimeout: hangTimeout}
+	config := queuebox.WorkerConfig{ExpireOnClose: true, Concurrency: 2, Lease: 9 * time.Second, StopTimeout: hangTimeout}
 	r := run(t, c, config, func(ctx context.Context, _ *queuebox.Handle) error {
 		started <- struct{}{}
 		select {
