@@ -117,8 +117,8 @@ func (q *Queue[T]) wait(ctx context.Context, target Target) (Finished, error) {
 	return done, err
 }
 
-// MessageState is the result of [Queue.State].
-type MessageState struct {
+// MessageSnapshot is the result of [Queue.State].
+type MessageSnapshot struct {
 	MessageID string
 	State     State
 	// Finished reports that the message is completed, dead or cancelled.
@@ -141,24 +141,24 @@ type MessageState struct {
 
 // State returns a message's current state without waiting. The error matches ErrMessageNotFound if
 // the message does not exist.
-func (q *Queue[T]) State(ctx context.Context, target Target) (MessageState, error) {
+func (q *Queue[T]) State(ctx context.Context, target Target) (MessageSnapshot, error) {
 	state, _, err := q.state(ctx, target)
 	return state, err
 }
 
-func (q *Queue[T]) state(ctx context.Context, target Target) (_ MessageState, result []byte, _ error) {
+func (q *Queue[T]) state(ctx context.Context, target Target) (_ MessageSnapshot, result []byte, _ error) {
 	if v := checkTarget(q.name, target); v != nil {
-		return MessageState{}, nil, v.err("state")
+		return MessageSnapshot{}, nil, v.err("state")
 	}
 
 	resp, err := produce(ctx, q.client, "state", retryAlways, q.client.producer.WaitMessage,
 		&queueboxv1.WaitMessageRequest{Queue: q.name, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey})
 	if err != nil {
-		return MessageState{}, nil, err
+		return MessageSnapshot{}, nil, err
 	}
 
 	f := finishedOf(resp)
-	return MessageState{
+	return MessageSnapshot{
 		MessageID:  f.MessageID,
 		State:      f.State,
 		Finished:   resp.GetFinished(),

@@ -115,7 +115,7 @@ func (q *ResultQueue[T, R]) Wait(ctx context.Context, target Target) (result R, 
 
 // ResultState is the result of [ResultQueue.State].
 type ResultState[R any] struct {
-	MessageState
+	MessageSnapshot
 
 	// Result is the result of a completed message.
 	Result R
@@ -128,7 +128,7 @@ func (q *ResultQueue[T, R]) State(ctx context.Context, target Target) (ResultSta
 		return ResultState[R]{}, err
 	}
 	result, err := q.decodeResult("state", state.MessageID, encoded)
-	return ResultState[R]{MessageState: state, Result: result}, err
+	return ResultState[R]{MessageSnapshot: state, Result: result}, err
 }
 
 func (q *ResultQueue[T, R]) decodeResult(op, id string, encoded []byte) (result R, err error) {

@@ -20,8 +20,8 @@ export type {
   BatchOutcome,
   EnqueueOptions,
   MessageInfo,
+  MessageSnapshot,
   MessageState,
-  MessageStatus,
   SettleOutcome,
 } from "./message.js";
 export type {

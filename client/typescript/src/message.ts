@@ -29,7 +29,7 @@ export const resultDropped = "result_dropped";
 export type MessageState = "PENDING" | "PROCESSING" | "COMPLETED" | "DEAD" | "CANCELLED";
 
 /** A snapshot of a message. A string that does not apply is empty. */
-export interface MessageStatus<Result> {
+export interface MessageSnapshot<Result> {
   /** Empty if the message was refused. */
   id: string;
   state: MessageState;

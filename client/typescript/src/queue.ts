@@ -36,8 +36,8 @@ import {
   taskAttribute,
   toInt64,
   type EnqueueOptions,
+  type MessageSnapshot,
   type MessageState,
-  type MessageStatus,
   type Outgoing,
   type Recorder,
 } from "./message.js";
@@ -107,7 +107,7 @@ export interface Enqueued<Result> {
   /** See {@link Task.result}. */
   result(options?: WaitOptions): Promise<Result>;
   /** See {@link Task.state}. */
-  state(options?: CallOptions): Promise<MessageStatus<Result>>;
+  state(options?: CallOptions): Promise<MessageSnapshot<Result>>;
   /** See {@link Task.cancel}. */
   cancel(options?: CallOptions): Promise<MessageState>;
 }
@@ -312,7 +312,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
   }
 
   /** Returns a message's current state without waiting. It rejects if the message is not found. */
-  async state(target: Target, options: CallOptions = {}): Promise<MessageStatus<Result>> {
+  async state(target: Target, options: CallOptions = {}): Promise<MessageSnapshot<Result>> {
     v.checkOptions(options, callRules);
     return this.#wait(target, () => 0, options);
   }
@@ -321,7 +321,7 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     target: Target,
     waitMs: () => number,
     options: RetryOptions,
-  ): Promise<MessageStatus<Result>> {
+  ): Promise<MessageSnapshot<Result>> {
     const { case: field, value } = parseTarget(target);
     const response = await this.client.connection.call(
       ProducerService.method.waitMessage,

@@ -20,7 +20,7 @@ from ._schedules import Schedule
 from ._stats import QueueStats
 from ._sync import Client, Enqueued, Handle, Queue, StartedBatch
 from ._transport import VERSION
-from ._values import MessageStatus, QueueSettings, WorkerState, WorkerStatus
+from ._values import MessageSnapshot, QueueSettings, WorkerState, WorkerStatus
 from ._worker import AsyncWorker, Worker
 
 __version__ = VERSION
@@ -49,8 +49,8 @@ __all__ = [
     "JsonCodec",
     "Member",
     "MessageFailedError",
+    "MessageSnapshot",
     "MessageState",
-    "MessageStatus",
     "Middleware",
     "NewMessage",
     "PydanticCodec",

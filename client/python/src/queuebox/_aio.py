@@ -20,7 +20,7 @@ from ._handle import BaseHandle
 from ._schedules import Overlap, Schedule, set_policy, timing
 from ._stats import QueueStats, queue_stats
 from ._transactions import execute_async
-from ._values import MessageStatus, QueueSettings
+from ._values import MessageSnapshot, QueueSettings
 from .v1.admin_service_pb2 import GetQueueStatsRequest, PauseQueueRequest, ResumeQueueRequest
 from .v1.producer_service_pb2 import DeclareQueueResponse
 
@@ -106,9 +106,9 @@ class AsyncQueue(BaseQueue[T, R]):
 
     async def state(
         self, message_id: str | None = None, *, idempotency_key: str | None = None
-    ) -> MessageStatus[R]:
+    ) -> MessageSnapshot[R]:
         """Returns a message's state without waiting for it to finish."""
-        return self._status(await self._run_async(self._state(message_id, idempotency_key)))
+        return self._snapshot(await self._run_async(self._state(message_id, idempotency_key)))
 
     async def enqueue(self, data: T, **options: Unpack[EnqueueOptions]) -> AsyncEnqueued[R]:
         """Stores a message.
@@ -312,7 +312,7 @@ class AsyncEnqueued(Generic[R]):
         """Waits for the result. See `AsyncQueue.result`."""
         return await self.queue.result(self.id, timeout=timeout)
 
-    async def state(self) -> MessageStatus[R]:
+    async def state(self) -> MessageSnapshot[R]:
         """Returns the current state. See `AsyncQueue.state`."""
         return await self.queue.state(self.id)
 

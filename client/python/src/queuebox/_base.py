@@ -36,7 +36,7 @@ from ._schedules import Schedules
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
 from ._transport import Token, Transport, default_token
-from ._values import ANY_TASK, TASK_ATTRIBUTE, MessageStatus, QueueSettings
+from ._values import ANY_TASK, TASK_ATTRIBUTE, MessageSnapshot, QueueSettings
 from .v1.producer_service_pb2 import (
     CancelRequest,
     DeclareQueueResponse,
@@ -171,10 +171,10 @@ class BaseQueue(Generic[T, R]):
         request = WaitMessageRequest(**self._target(message_id, key))
         return partial(self._core.transport.call, "WaitMessage", request)
 
-    def _status(self, r: WaitMessageResponse) -> MessageStatus[R]:
+    def _snapshot(self, r: WaitMessageResponse) -> MessageSnapshot[R]:
         state = message_state(r.state)
         has_result = state is MessageState.COMPLETED and not result_dropped(r)
-        return MessageStatus(
+        return MessageSnapshot(
             id=r.message_id,
             state=state,
             finished=r.finished,

@@ -20,7 +20,7 @@ from ._runtime import block
 from ._schedules import Overlap, Schedule, set_policy, timing
 from ._stats import QueueStats, queue_stats
 from ._transactions import execute
-from ._values import MessageStatus, QueueSettings
+from ._values import MessageSnapshot, QueueSettings
 from .v1.admin_service_pb2 import GetQueueStatsRequest, PauseQueueRequest, ResumeQueueRequest
 from .v1.producer_service_pb2 import DeclareQueueResponse
 
@@ -104,9 +104,9 @@ class Queue(BaseQueue[T, R]):
 
     def state(
         self, message_id: str | None = None, *, idempotency_key: str | None = None
-    ) -> MessageStatus[R]:
+    ) -> MessageSnapshot[R]:
         """Returns a message's state without waiting for it to finish."""
-        return self._status(self._run(self._state(message_id, idempotency_key)))
+        return self._snapshot(self._run(self._state(message_id, idempotency_key)))
 
     def enqueue(self, data: T, **options: Unpack[EnqueueOptions]) -> Enqueued[R]:
         """Stores a message.
@@ -308,7 +308,7 @@ class Enqueued(Generic[R]):
         """Waits for the result. See `Queue.result`."""
         return self.queue.result(self.id, timeout=timeout)
 
-    def state(self) -> MessageStatus[R]:
+    def state(self) -> MessageSnapshot[R]:
         """Returns the current state. See `Queue.state`."""
         return self.queue.state(self.id)
 

@@ -48,7 +48,7 @@ class QueueSettings:
 
 
 @dataclass(frozen=True)
-class MessageStatus(Generic[R]):
+class MessageSnapshot(Generic[R]):
     """A message's current state. `last_error` may be from an earlier attempt.
 
     If a completed message's result could not be stored, `reason_code` is "result_dropped".

@@ -47,7 +47,7 @@ public final class Enqueued<R> {
   }
 
   /** Returns the current state without waiting. See {@link JobQueue#state}. */
-  public MessageStatus<R> state() {
+  public MessageSnapshot<R> state() {
     return queue.state(id());
   }
 

@@ -274,12 +274,12 @@ public final class JobQueue<T, R> {
   }
 
   /** Returns a message's state without waiting, or fails with {@code MESSAGE_NOT_FOUND}. */
-  public MessageStatus<R> state(String id) {
+  public MessageSnapshot<R> state(String id) {
     return producer.state(byId(id), this::decodeResult);
   }
 
   /** Like {@link #state}, but finds the message by its idempotency key or reference. */
-  public MessageStatus<R> stateByKey(String key) {
+  public MessageSnapshot<R> stateByKey(String key) {
     return producer.state(byKey(key), this::decodeResult);
   }
 

@@ -98,11 +98,11 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
     return new Declaration(response.getApplied(), List.copyOf(differences));
   }
 
-  <R> MessageStatus<R> state(WaitMessageRequest.Builder request, Function<ByteString, R> decode) {
+  <R> MessageSnapshot<R> state(WaitMessageRequest.Builder request, Function<ByteString, R> decode) {
     var response =
         transport.callWithRetries(
             ProducerServiceGrpc.getWaitMessageMethod(), request.setQueue(queue).build(), true);
-    return new MessageStatus<>(
+    return new MessageSnapshot<>(
         response.getMessageId(),
         stateOf(response.getState()),
         response.getFinished(),

@@ -21,7 +21,7 @@ import java.time.Instant;
  * @param refused whether the server refused a message that was enqueued through SQL; it is then
  *     dead, and the last error has the reason
  */
-public record MessageStatus<R>(
+public record MessageSnapshot<R>(
     String id,
     MessageState state,
     boolean finished,
