@@ -15,6 +15,7 @@ from queuebox import (
     AsyncWorker,
     BatchOutcome,
     Client,
+    Declaration,
     MessageFailedError,
     MessageState,
     QueueBoxError,
@@ -22,6 +23,7 @@ from queuebox import (
     Reject,
     ResultDroppedError,
     RetryAfter,
+    SettingDifference,
     Snooze,
     Worker,
     WorkerState,
@@ -381,8 +383,8 @@ def test_tasks_share_a_declared_queue(client, queue):
         with pytest.raises(ResultDroppedError, match="completed, but its result was dropped"):
             broken.enqueue(1).result()
     assert unknown.state().state is MessageState.PENDING
-    [difference] = queue.declare(QueueSettings(max_attempts=8)).differences
-    assert difference.stored == "7"
+    difference = SettingDifference(field="max_attempts", declared="8", stored="7")
+    assert queue.declare(QueueSettings(max_attempts=8)) == Declaration(False, (difference,))
 
 
 def test_permanent_error_fails_the_worker(client, queue):

@@ -20,7 +20,14 @@ from ._schedules import Schedule
 from ._stats import QueueStats
 from ._sync import Client, Enqueued, Handle, Queue, StartedBatch
 from ._transport import VERSION
-from ._values import MessageSnapshot, QueueSettings, WorkerState, WorkerStatus
+from ._values import (
+    Declaration,
+    MessageSnapshot,
+    QueueSettings,
+    SettingDifference,
+    WorkerState,
+    WorkerStatus,
+)
 from ._worker import AsyncWorker, Worker
 
 __version__ = VERSION
@@ -41,6 +48,7 @@ __all__ = [
     "Code",
     "Codec",
     "DeadReason",
+    "Declaration",
     "EnqueueOptions",
     "Enqueued",
     "ErrorReason",
@@ -62,6 +70,7 @@ __all__ = [
     "ResultDroppedError",
     "RetryAfter",
     "Schedule",
+    "SettingDifference",
     "Snooze",
     "StartedBatch",
     "WaitTimeoutError",

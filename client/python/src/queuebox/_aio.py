@@ -20,9 +20,8 @@ from ._handle import BaseHandle
 from ._schedules import Overlap, Schedule, set_policy, timing
 from ._stats import QueueStats, queue_stats
 from ._transactions import execute_async
-from ._values import MessageSnapshot, QueueSettings
+from ._values import Declaration, MessageSnapshot, QueueSettings
 from .v1.admin_service_pb2 import GetQueueStatsRequest, PauseQueueRequest, ResumeQueueRequest
-from .v1.producer_service_pb2 import DeclareQueueResponse
 
 
 class AsyncClient(BaseClient):
@@ -71,11 +70,11 @@ class AsyncQueue(BaseQueue[T, R]):
         """
         return AsyncQueue(self._client, self.name, data, result, self._settings, name)
 
-    async def declare(self, settings: QueueSettings | None = None) -> DeclareQueueResponse:
+    async def declare(self, settings: QueueSettings | None = None) -> Declaration:
         """Creates the queue, or with the worker role replaces its declaration; logs differences.
 
         A declaration that a worker made at its start is kept.
-        The default is the queue's own `settings`. The response has `applied` and `differences`.
+        The default is the queue's own `settings`.
         """
         return await self._run_async(self._declare(settings))
 

@@ -36,10 +36,9 @@ from ._schedules import Schedules
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
 from ._transport import Token, Transport, default_token
-from ._values import ANY_TASK, TASK_ATTRIBUTE, MessageSnapshot, QueueSettings
+from ._values import ANY_TASK, TASK_ATTRIBUTE, Declaration, MessageSnapshot, QueueSettings
 from .v1.producer_service_pb2 import (
     CancelRequest,
-    DeclareQueueResponse,
     EnqueueRequest,
     EnqueueResponse,
     WaitMessageRequest,
@@ -156,7 +155,7 @@ class BaseQueue(Generic[T, R]):
             self._core.declarer.add(self.name, self._settings)
         return request
 
-    def _declare(self, settings: QueueSettings | None) -> Operation[DeclareQueueResponse]:
+    def _declare(self, settings: QueueSettings | None) -> Operation[Declaration]:
         request = (settings or self._settings or QueueSettings())._request(self.name)
         request.defer_to_workers = True
         return partial(self._core.declare, request)

@@ -9,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import cached_property, partial
 from time import monotonic
-from typing import cast
 
 from ._arguments import new_key
 from ._batches import split
@@ -32,12 +31,12 @@ from ._settler import Settler
 from ._statements import SqlOptions, Work, set_reference
 from ._tracing import Tracer
 from ._transport import Observer, Transport, backoff
+from ._values import Declaration, SettingDifference
 from .v1 import message_pb2
 from .v1.producer_service_pb2 import (
     BatchEnqueueRequest,
     CancelRequest,
     DeclareQueueRequest,
-    DeclareQueueResponse,
     EnqueueRequest,
     EnqueueResponse,
     WaitMessageRequest,
@@ -125,14 +124,18 @@ class Core:
 
     async def declare(
         self, request: DeclareQueueRequest, observe: Observer | None = None
-    ) -> DeclareQueueResponse:
+    ) -> Declaration:
         """Declares a queue. A worker passes `observe`, and outlasts an outage."""
         if observe:
             response, _ = await self.transport.poll("DeclareQueue", request, 0, observe=observe)
         else:
             response = await self.transport.call("DeclareQueue", request)
         log_differences(request.queue, response)
-        return cast(DeclareQueueResponse, response)
+
+        differences = (
+            SettingDifference(d.field, d.declared, d.stored) for d in response.differences
+        )
+        return Declaration(response.applied, tuple(differences))
 
     def _check_enqueued(self, responses: Sequence[EnqueueResponse], count: int) -> None:
         if len(responses) != count or not all(response.message_id for response in responses):

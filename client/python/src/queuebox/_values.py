@@ -48,6 +48,25 @@ class QueueSettings:
 
 
 @dataclass(frozen=True)
+class SettingDifference:
+    """A setting, such as "max_attempts", whose value in effect is not the declared one."""
+
+    field: str
+    declared: str
+    stored: str
+
+
+@dataclass(frozen=True)
+class Declaration:
+    """The result of `Queue.declare`."""
+
+    applied: bool
+    """Whether the call created the queue or changed its declaration."""
+    differences: tuple[SettingDifference, ...] = ()
+    """The declared settings that the queue does not have."""
+
+
+@dataclass(frozen=True)
 class MessageSnapshot(Generic[R]):
     """A message's current state. `last_error` may be from an earlier attempt.
 

@@ -28,9 +28,9 @@ from ._offline import accepting_setup
 from ._statements import SqlOptions, Work, set_reference
 from ._transactions import is_django, is_instance
 from ._transport import Observer
-from ._values import TASK_ATTRIBUTE
+from ._values import TASK_ATTRIBUTE, Declaration
 from .v1.message_pb2 import Message
-from .v1.producer_service_pb2 import DeclareQueueResponse, EnqueueRequest, EnqueueResponse
+from .v1.producer_service_pb2 import EnqueueRequest, EnqueueResponse
 from .v1.worker_service_pb2 import RenewRequest
 
 __all__ = [
@@ -104,8 +104,8 @@ def record_enqueues(client: BaseClient) -> Iterator[list[Recorded]]:
         set_reference(request)
         yield Work(SqlOptions(), [request], record=record)
 
-    async def declare(*_: object) -> DeclareQueueResponse:
-        return DeclareQueueResponse(applied=True)
+    async def declare(*_: object) -> Declaration:
+        return Declaration(applied=True)
 
     async def claim(
         _queue: str,
