@@ -196,16 +196,6 @@ func (h *Handle) confirm(ctx context.Context) bool {
 	}
 }
 
-// Confirm returns nil once at least a fifth of the lease is certainly left, renewing it first if
-// necessary. A Worker and Claim check this themselves. Call Confirm if a handle has waited since,
-// because the process may have been paused. The error is why the claim or ctx ended.
-func (h *Handle) Confirm(ctx context.Context) error {
-	if h.confirm(ctx) {
-		return nil
-	}
-	return cmp.Or(context.Cause(h.ctx), context.Cause(ctx), ErrAlreadySettled) //nolint:contextcheck // only reads the causes
-}
-
 // expiry returns when the claim counts as lost. The caller must hold renewer.mu.
 func (h *Handle) expiry() time.Time {
 	if h.confirmBy.After(h.deadline) {

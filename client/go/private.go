@@ -1,6 +1,7 @@
 package queuebox
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -55,6 +56,15 @@ func (c clientAPI) LockSQL(ctx context.Context, config *WorkerConfig) (private.L
 
 // ClaimContext is like Handle.Context, but a cancellation request does not end it.
 func (h handleAPI) ClaimContext() context.Context { return h.ctx }
+
+// Confirm returns nil once at least a fifth of the lease is certainly left, renewing it first if
+// necessary. The error is why the claim or ctx ended. Calls on one handle must not overlap.
+func (h handleAPI) Confirm(ctx context.Context) error {
+	if h.confirm(ctx) {
+		return nil
+	}
+	return cmp.Or(context.Cause(h.ctx), context.Cause(ctx), ErrAlreadySettled) //nolint:contextcheck // only reads the causes
+}
 
 // detachedClaim is a claim that the application is settling in a database transaction. Report the
 // result by calling Settled, Lost, Unknown or Resume. Only the first such call has an effect.

@@ -196,7 +196,7 @@ func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Hand
 	}
 	defer w.unlock(ctx, s, key)
 
-	if err := h.Confirm(ctx); err != nil { // the wait for a connection may have been long
+	if err := private.Of[handleAPI](h).Confirm(ctx); err != nil { // the wait for a connection may have been long
 		return err
 	}
 	var work W

@@ -15,6 +15,7 @@ type (
 	handleAPI interface {
 		Detach() (DetachedClaim, error)
 		ClaimContext() context.Context
+		Confirm(ctx context.Context) error
 	}
 )
 
