@@ -151,10 +151,7 @@ func (b *heartbeat) serve(ctx context.Context, s *heartbeatStream) {
 func (b *heartbeat) receive(s *heartbeatStream, wire queueboxv1.WorkerService_HeartbeatClient, answers chan<- []*queueboxv1.RenewResult) {
 	for {
 		resp, err := wire.Recv()
-		if err != nil {
-			break
-		}
-		if resp.GetDraining() {
+		if err != nil || resp.GetDraining() {
 			break
 		}
 

@@ -53,13 +53,10 @@ func (s keyDriver) Woken(ctx context.Context, limit int) (out core.WokenKeys, er
 		out.Now = out.Now.UTC()
 		out.First = first.Time
 		*s.firstBatchWake = utc(firstBatch)
-		if err != nil {
+		noneDue := !first.Valid || first.Time.After(out.Now)
+		if err != nil || noneDue {
 			out.Next = utc(first)
 			return err
-		}
-		if !first.Valid || first.Time.After(out.Now) {
-			out.Next = utc(first)
-			return nil
 		}
 
 		now := arg("now", s.engine.Values.Time(out.Now))
