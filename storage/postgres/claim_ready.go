@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// groupLockTimeout limits lock waits in a shared claim statement, so that one blocked claim does
-	// not hold up its whole group. A claim blocks if another open transaction has inserted the same
+	// sharedLockTimeout limits lock waits in a shared claim statement, so that one blocked claim does
+	// not hold up the others. A claim blocks if another open transaction has inserted the same
 	// claim id.
-	groupLockTimeout = 100 * time.Millisecond
+	sharedLockTimeout = 100 * time.Millisecond
 )
 
 // readyClaim is one queue's part of a claim_ready statement.
@@ -48,12 +48,12 @@ func (s *Store) runReady(ctx context.Context, claims []*readyClaim) error {
 	steps := []step{s.readyStep(claims, nil)}
 	shared := len(claims) > 1
 	if shared && steps[0].sql == s.sql.ClaimReadyIDs.sql {
-		steps = append(setLockTimeout(groupLockTimeout), steps...)
+		steps = append(setLockTimeout(sharedLockTimeout), steps...)
 	}
 
 	err := s.write(ctx, "claim", steps...)
-	groupBlocked := shared && errors.Is(err, storage.ErrLocked)
-	if errors.Is(err, storage.ErrRefused) || groupBlocked {
+	sharedBlocked := shared && errors.Is(err, storage.ErrLocked)
+	if errors.Is(err, storage.ErrRefused) || sharedBlocked {
 		for _, c := range claims {
 			c.rows = claimRows{}
 			c.served = false
@@ -117,7 +117,7 @@ func (s *Store) readyStep(claims []*readyClaim, usage *usageArgs) step {
 		hasIDs = hasIDs || len(c.request.claimIDs) > 0
 
 		maxBytes := c.request.byteLimit(c.params)
-		share := core.MaxGroupBytes / int64(len(claims))
+		share := core.MaxSharedBytes / int64(len(claims))
 		exceedsShare := maxBytes == 0 || maxBytes > share
 		if len(claims) > 1 && exceedsShare {
 			maxBytes = share

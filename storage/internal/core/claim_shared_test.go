@@ -14,14 +14,14 @@ import (
 func TestSharedClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
-			groups     SharedClaims[int64]
+			shared     SharedClaims[int64]
 			wg         sync.WaitGroup
 			statements = make(chan []int64, 10) // the queue ids of each statement
 			finish     = make(chan struct{})
 		)
 		start := func(queueID int64, messages int) {
 			wg.Go(func() {
-				err := groups.Do(storage.ClaimParams{QueueID: queueID}, messages, queueID, func(ids ...int64) error {
+				err := shared.Do(storage.ClaimParams{QueueID: queueID}, messages, queueID, func(ids ...int64) error {
 					statements <- ids
 					<-finish
 					return storage.ErrUnavailable
@@ -39,11 +39,11 @@ func TestSharedClaims(t *testing.T) {
 		start(3, 1)
 		start(2, 1)
 		require.Equal(t, []int64{2}, <-statements, "a statement has each queue once")
-		start(4, maxGroupMessages)
+		start(4, maxSharedMessages)
 		require.Equal(t, []int64{4}, <-statements, "a claim that does not fit runs alone")
 		require.Zero(t, time.Since(began), "none of these claims waited")
 		require.Equal(t, []int64{2, 3}, <-statements)
-		require.Equal(t, maxShareWait, time.Since(began), "a slow statement delays the next group only briefly")
+		require.Equal(t, maxShareWait, time.Since(began), "a slow statement delays the next one only briefly")
 		close(finish)
 		wg.Wait()
 
@@ -58,7 +58,7 @@ func TestSharedClaims(t *testing.T) {
 func TestClaimShared_SlowSharedClaimsUseFewConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
-			groups SharedClaims[int64]
+			shared SharedClaims[int64]
 			wg     sync.WaitGroup
 			finish = make(chan struct{})
 			errs   = make(chan error, 10)
@@ -66,7 +66,7 @@ func TestClaimShared_SlowSharedClaimsUseFewConnections(t *testing.T) {
 		full := func(func() error) error { return storage.ErrUnavailable }
 		for id := range int64(cap(errs)) {
 			wg.Go(func() {
-				errs <- groups.Do(storage.ClaimParams{QueueID: id, Gate: full}, 0, id, func(...int64) error {
+				errs <- shared.Do(storage.ClaimParams{QueueID: id, Gate: full}, 0, id, func(...int64) error {
 					<-finish
 					return nil
 				})

@@ -161,7 +161,7 @@ func (w *ClaimWriter) Settle(ctx context.Context, p storage.SettleParams) (stora
 
 	c := &settleCall{writer: w, op: settlements{}, items: p.Items, timeout: p.LockWait}
 	c.out.Items = make([]storage.Settled, len(p.Items))
-	err := w.settleGroups(ctx, c, unkeyed, keyed)
+	err := w.settleApart(ctx, c, unkeyed, keyed)
 	if err == nil && len(followUps) > 0 {
 		err = w.completeEach(ctx, c, followUps)
 	}
@@ -173,21 +173,21 @@ func (w *ClaimWriter) Settle(ctx context.Context, p storage.SettleParams) (stora
 	return storage.SettleResult(c.out), nil
 }
 
-// settleGroups settles two groups of items in concurrent transactions: those that are [Keyed] and
-// those that are not. If one transaction commits and the other rolls back, settleGroups returns nil
+// settleApart settles two sets of items in concurrent transactions: those that are [Keyed] and
+// those that are not. If one transaction commits and the other rolls back, settleApart returns nil
 // and leaves the rolled-back items without a status.
-func (w *ClaimWriter) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
+func (w *ClaimWriter) settleApart(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
 	var errs [2]error
 	var wg sync.WaitGroup
-	for n, group := range [][]int{unkeyed, keyed} {
-		if len(group) == 0 {
+	for n, set := range [][]int{unkeyed, keyed} {
+		if len(set) == 0 {
 			continue
 		}
 		wg.Go(func() {
 			defer recoverInto(&errs[n])
 			var res result[storage.Settled]
-			if res, errs[n] = resolve(ctx, w, c.op, pick(c.items, group), c.timeout); errs[n] == nil {
-				c.merge(group, res)
+			if res, errs[n] = resolve(ctx, w, c.op, pick(c.items, set), c.timeout); errs[n] == nil {
+				c.merge(set, res)
 			}
 		})
 	}

@@ -165,9 +165,9 @@ func TestClaimWriter_SettleSequence(t *testing.T) {
 		"a failed diagnosis fails a call that changed nothing": {
 			positions: []int64{2}, locks: locks{2: time.Hour}, factsErr: storage.ErrUnavailable, err: storage.ErrUnavailable,
 		},
-		"one group rolls back":     {positions: []int64{2, 3}, fail: failAt(3, storage.ErrUnavailable), want: statuses{applied, unknown}},
-		"one group hits a bug":     {positions: []int64{2, 3}, fail: failAt(2, errors.ErrUnsupported), err: errors.ErrUnsupported},
-		"one group may commit":     {positions: []int64{2, 3}, fail: failAt(3, storage.ErrOutcomeUnknown), err: storage.ErrOutcomeUnknown},
+		"one set rolls back":       {positions: []int64{2, 3}, fail: failAt(3, storage.ErrUnavailable), want: statuses{applied, unknown}},
+		"one set hits a bug":       {positions: []int64{2, 3}, fail: failAt(2, errors.ErrUnsupported), err: errors.ErrUnsupported},
+		"one set may commit":       {positions: []int64{2, 3}, fail: failAt(3, storage.ErrOutcomeUnknown), err: storage.ErrOutcomeUnknown},
 		"one follow-up rolls back": {positions: []int64{100, 102}, fail: failAt(100, storage.ErrUnavailable), want: statuses{unknown, applied}},
 		"all follow-ups roll back": {positions: []int64{100}, fail: failAt(100, storage.ErrLocked), err: storage.ErrLocked},
 	} {

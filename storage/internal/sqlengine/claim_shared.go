@@ -19,49 +19,49 @@ const (
 )
 
 const (
-	// maxPeek limits the messages that a claim in a group looks for. A claim that finds more is
+	// maxPeek limits the messages that a shared claim looks for. A claim that finds more is
 	// worth a transaction of its own.
 	maxPeek = 100
-	// peekSlack is how many leased messages a claim in a group can pass over.
+	// peekSlack is how many leased messages a shared claim can pass over.
 	peekSlack = 16
 )
 
 // joinShared tries to serve k together with concurrent claims on other queues.
 func (s *Store) joinShared(ctx context.Context, k *claimer) error {
-	_, alone := s.ungrouped.Load(k.params.QueueID)
+	_, alone := s.unshared.Load(k.params.QueueID)
 	if alone || !k.params.Combine || !s.engine.ShareClaims {
 		return nil
 	}
 
 	wanted := core.Wanted(k.params.Calls, core.ServedCalls(len(k.params.Calls)))
-	return s.sharedClaims.Do(k.params, wanted, k, func(group ...*claimer) error {
-		if len(group) == 1 {
-			return s.claimOnce(ctx, group[0])
+	return s.sharedClaims.Do(k.params, wanted, k, func(claims ...*claimer) error {
+		if len(claims) == 1 {
+			return s.claimOnce(ctx, claims[0])
 		}
 		// One claim may have caused an error, so the unserved ones run alone unless they may hold leases.
-		if err := s.claimTogether(ctx, group); errors.Is(err, storage.ErrOutcomeUnknown) {
+		if err := s.claimTogether(ctx, claims); errors.Is(err, storage.ErrOutcomeUnknown) {
 			return err
 		}
 		return nil
 	})
 }
 
-// chooseSharing keeps the next claim on k's queue out of groups if k was large or the queue has a
+// chooseSharing makes the next claim on k's queue run alone if k was large or the queue has a
 // limit. Such a claim would gain nothing and delay the others.
 func (s *Store) chooseSharing(k *claimer) {
 	if k.limited || len(k.selected) >= maxPeek {
-		s.ungrouped.Store(k.params.QueueID, true)
+		s.unshared.Store(k.params.QueueID, true)
 	} else {
-		s.ungrouped.Delete(k.params.QueueID)
+		s.unshared.Delete(k.params.QueueID)
 	}
 }
 
-// claimTogether serves the claims of group that need only pending messages. It selects those
+// claimTogether serves those of the claims that need only pending messages. It selects those
 // without locks, and then locks and leases them in one transaction. It leaves the others unserved.
-func (s *Store) claimTogether(ctx context.Context, group []*claimer) error {
+func (s *Store) claimTogether(ctx context.Context, claims []*claimer) error {
 	var peeks []peek
 	err := s.read(ctx, "claim", func(c *session) (err error) {
-		peeks, err = c.peekQueues(ctx, group)
+		peeks, err = c.peekQueues(ctx, claims)
 		return err
 	})
 	if err != nil {
@@ -70,9 +70,9 @@ func (s *Store) claimTogether(ctx context.Context, group []*claimer) error {
 
 	// A claim that matches an empty case stays unserved, and Store.Claim then runs it alone.
 	var takers, leased []*claimer
-	for i, k := range group {
+	for i, k := range claims {
 		p := &peeks[i]
-		tooLarge := p.bytes > core.MaxGroupBytes/int64(len(group))
+		tooLarge := p.bytes > core.MaxSharedBytes/int64(len(claims))
 		switch {
 		case !p.exists || k.hasReplay:
 		case k.paused:
@@ -113,15 +113,15 @@ type peek struct {
 	stuck bool
 }
 
-// peekQueues is the probe method for a group. It resets the claimers.
-func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, error) {
+// peekQueues is the probe method for shared claims. It resets the claimers.
+func (c *session) peekQueues(ctx context.Context, claims []*claimer) ([]peek, error) {
 	var (
-		peeks  = make([]peek, len(group))
-		queues = make([][]any, 0, len(group))
+		peeks  = make([]peek, len(claims))
+		queues = make([][]any, 0, len(claims))
 		ids    [][]any
 		steps  []step
 	)
-	for i, k := range group {
+	for i, k := range claims {
 		*k = claimer{session: c, params: k.params}
 		k.res.Calls = core.ServedCalls(len(k.params.Calls))
 		queues = append(queues, []any{i, k.params.QueueID})
@@ -139,7 +139,7 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 			next sql.NullTime
 		)
 		err := rows.Scan(&i, &q.res.Now, &q.paused, &q.limited, &q.maxAttemptUS, &q.maxAttempts, &next)
-		k := group[i]
+		k := claims[i]
 		k.res.Now = q.res.Now.UTC()
 		k.paused = q.paused
 		k.noteDelayed(next)
@@ -155,7 +155,7 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 		steps = append(steps, queryStep(qClaimSharedReplays, args(c.list(ids)), func(rows Row) error {
 			var i int
 			err := rows.Scan(&i)
-			group[i].hasReplay = true
+			claims[i].hasReplay = true
 			return err
 		}))
 	}
@@ -194,7 +194,7 @@ func (c *claimer) peekSteps(p *peek) (steps []step) {
 	return steps
 }
 
-// leaseSelected is the body of a group's transaction. It leases the messages of each claimer that
+// leaseSelected is the body of a shared transaction. It leases the messages of each claimer that
 // can lock all that it selected, and returns those claimers.
 func (c *session) leaseSelected(ctx context.Context, takers []*claimer) (leased []*claimer, err error) {
 	var (

@@ -19,7 +19,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// fixture is a MySQL store, the only kind that groups claims, and a second pool on its database.
+// fixture is a MySQL store, the only kind that shares claims, and a second pool on its database.
 type fixture struct {
 	*sqlengine.Store
 
@@ -90,7 +90,7 @@ func payloads(out storage.ClaimOutcome) []string {
 }
 
 // Rules: C9
-func TestClaimShared_GroupServesEachQueueInOneTransaction(t *testing.T) {
+func TestClaimShared_ServesEachQueueInOneTransaction(t *testing.T) {
 	f := newFixture(t)
 	const lease = "UPDATE message SET state = 1, lease_end = '2999-01-01' WHERE queue_id = ? AND payload = '0'"
 	calls := f.exec(f.queue(0, 0, 5, 0, 0), lease)
@@ -130,8 +130,8 @@ func TestClaimShared_GroupServesEachQueueInOneTransaction(t *testing.T) {
 	require.Equal(t, storage.ClaimOutcome{Status: storage.ClaimReplayed, Messages: res[1].Calls[0].Messages}, again.Calls[0], "C14")
 }
 
-// A group changes nothing in a queue that needs more than its pending messages, and serves the rest.
-func TestClaimShared_GroupLeavesUnusualQueuesAlone(t *testing.T) {
+// A shared claim changes nothing in a queue that needs more than its pending messages, and serves the rest.
+func TestClaimShared_LeavesUnusualQueuesAlone(t *testing.T) {
 	f := newFixture(t)
 	change := func(text string) storage.ClaimParams { return f.exec(f.queue(0, 0), text) }
 	missing, small, replayed := f.queue(), f.queue(0, 0), f.queue(0, 0)
@@ -150,18 +150,18 @@ func TestClaimShared_GroupLeavesUnusualQueuesAlone(t *testing.T) {
 			"UPDATE message SET state = 1, lease_end = '2999-01-01' WHERE queue_id = ? AND neg_priority = 0"),
 		"locked row": f.hold(locked, "UPDATE message AS m JOIN (SELECT MIN(id) AS id FROM message WHERE queue_id = ?) AS j USING (id) SET m.progress = 'x'"),
 	}
-	names, group := []string{"usual"}, []storage.ClaimParams{f.queue(0, 0)}
+	names, claims := []string{"usual"}, []storage.ClaimParams{f.queue(0, 0)}
 	for name, p := range unusual {
-		names, group = append(names, name), append(group, p)
+		names, claims = append(names, name), append(claims, p)
 	}
 	f.BeforeWrite(func() {
 		f.exec(moved, "UPDATE message SET ready_time = ready_time + INTERVAL 1 MICROSECOND WHERE queue_id = ? AND payload = '0'")
 		f.exec(taken, "UPDATE message SET state = 1, lease_end = '2999-01-01' WHERE queue_id = ? AND payload = '0'")
 	})
-	res, err := f.ClaimTogether(t.Context(), group...)
+	res, err := f.ClaimTogether(t.Context(), claims...)
 	require.NoError(t, err)
 	require.Equal(t, []string{"0", "1"}, payloads(res[0].Calls[0]))
-	for i, p := range group[1:] {
+	for i, p := range claims[1:] {
 		require.Nil(t, res[i+1], names[i+1])
 		if p.QueueID != replayed.QueueID {
 			require.Zero(t, f.count(p, "message WHERE queue_id = ? AND attempt > 0")+f.count(p, "claim_call WHERE queue_id = ?"), names[i+1])
@@ -172,7 +172,7 @@ func TestClaimShared_GroupLeavesUnusualQueuesAlone(t *testing.T) {
 const insertCall = "INSERT INTO claim_call (queue_id, claim_id, claim_time, worker_id, held) VALUES (?, X'01', SYSDATE(6), 'w', '')"
 
 // Rules: C14
-func TestClaimShared_GroupYieldsToConcurrentUseOfClaimID(t *testing.T) {
+func TestClaimShared_YieldsToConcurrentUseOfClaimID(t *testing.T) {
 	f := newFixture(t)
 	usual, open, raced := f.queue(0), f.hold(f.queue(0), insertCall), f.queue(0)
 	transactions := 0

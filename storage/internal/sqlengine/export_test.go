@@ -9,15 +9,15 @@ import (
 // PeekSlack exposes peekSlack.
 const PeekSlack = peekSlack
 
-// ClaimTogether runs the claims as one group. The result is nil for a claim that must run alone.
+// ClaimTogether runs the claims as one shared claim. The result is nil for a claim that must run alone.
 func (s *Store) ClaimTogether(ctx context.Context, claims ...storage.ClaimParams) ([]*storage.ClaimResult, error) {
-	group := make([]*claimer, len(claims))
+	claimers := make([]*claimer, len(claims))
 	for i, p := range claims {
-		group[i] = &claimer{params: p}
+		claimers[i] = &claimer{params: p}
 	}
-	err := s.claimTogether(ctx, group)
+	err := s.claimTogether(ctx, claimers)
 	out := make([]*storage.ClaimResult, len(claims))
-	for i, k := range group {
+	for i, k := range claimers {
 		if k.served {
 			out[i] = &k.res
 		}

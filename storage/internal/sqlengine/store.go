@@ -37,8 +37,8 @@ type Store struct {
 	dueKeys       core.DueKeys
 
 	sharedClaims core.SharedClaims[*claimer]
-	// ungrouped holds the ids of the queues whose claims join no group; see chooseSharing.
-	ungrouped sync.Map
+	// unshared holds the ids of the queues whose claims run alone; see chooseSharing.
+	unshared sync.Map
 
 	// These cursors track where scans start in the two tables that client transactions write to:
 	// incomingCursor for enqueues and markedCursor for settlements.

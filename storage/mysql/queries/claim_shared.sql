@@ -14,7 +14,7 @@ STRAIGHT_JOIN queue AS q FORCE INDEX (PRIMARY) ON q.queue_id = j.queue_id
 -- name: claim_shared_peek
 -- Returns the first :limit messages of the range that claim_poll scans, with the columns of
 -- claim_due. Leased messages count toward the limit, which therefore bounds the time that one queue
--- takes from its group. Takes no locks. With BETWEEN, MariaDB would sort a range of one priority.
+-- takes from the others. Takes no locks. With BETWEEN, MariaDB would sort a range of one priority.
 SELECT m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, {{claimable}} AS claimable,
     IF(m.state = {{state.processing}}, m.worker_id, NULL) AS previous_worker, {{keyed}} AS keyed
 FROM message AS m FORCE INDEX (message_ready)
