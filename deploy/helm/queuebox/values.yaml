@@ -1,11 +1,15 @@
 # No image is published. Build one from the Dockerfile and push it to your registry.
 image: localhost/queuebox-server:dev
 imagePullSecrets: []
+# Set it to null to leave the number to an autoscaler.
+# Helm 4.2 ignores a null in a parent chart's values.yaml, so pass it with --set or --values.
 replicas: 2
 
 # Names of Secrets that must exist before the chart is installed.
 secrets:
   # The key "url" holds the database URL. Do not use SQLite: the pods have no persistent volume.
+  # For another key, such as CloudNativePG's "uri", set options.storage-file to /etc/queuebox/storage/uri.
+  # If options or env supply the URL without this Secret, set it to "".
   storage: queuebox-storage
   # Like storage, for a database user that may change the schema. Defaults to storage.
   migration: ""
@@ -29,9 +33,12 @@ http:
   hosts: []
 
 # Server options by flag name; see docs/reference/configuration.md. Do not put passwords here.
+# An option replaces the value that the chart would give it. If you change a listen address, keep its
+# port, which the Service and the probes use.
 options:
   log-format: json
 # Additional environment variables in the Kubernetes format, such as OTEL_EXPORTER_OTLP_ENDPOINT.
+# A variable replaces the option that it stands for.
 env: []
 # Must be at least 10 s longer than options.drain-timeout, which defaults to 20 s.
 terminationGracePeriodSeconds: 35
@@ -68,7 +75,9 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 # Containers, such as a database proxy, that start before QueueBox and stop after it.
+# Give a proxy a startupProbe that passes once it listens, because the migration does not wait for it.
 sidecars: []
-# Additional volumes of the pod, and their mounts in QueueBox's own container.
+# Additional volumes of the pod, and their mounts in QueueBox's own container. A mount replaces
+# the chart's own at the same path, such as /etc/queuebox/tls.
 volumes: []
 volumeMounts: []

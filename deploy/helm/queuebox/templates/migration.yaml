@@ -1,9 +1,14 @@
 {{- if .Values.migration.enabled }}
+{{- $env := include "queuebox.userEnv" . | fromJson }}
+{{- $secrets := dict "storage" (.Values.secrets.migration | default .Values.secrets.storage) }}
+{{- if $env.QUEUEBOX_CONFIG }}
+{{- $_ := set $secrets "config" .Values.secrets.config }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .Release.Name }}-migrate
-  labels: {{- include "queuebox.labels" . | nindent 4 }}
+  name: {{ include "queuebox.objectName" . }}-migrate
+  labels: {{- include "queuebox.serverLabels" . | nindent 4 }}
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     # Keep a failed Job so that its log can be read.
@@ -21,16 +26,14 @@ spec:
       containers:
         - name: migrate
           {{- include "queuebox.container" . | nindent 10 }}
-          args: [migrate]
-          volumeMounts:
-            - {name: storage, mountPath: /etc/queuebox/storage, readOnly: true}
-            {{- range .Values.volumeMounts }}
-            - {{ toJson . }}
+          args:
+            - migrate
+            {{- /* secrets.migration also applies if the server's URL does not come from secrets.storage. */}}
+            {{- $file := dig "QUEUEBOX_STORAGE_FILE" "value" "/etc/queuebox/storage/url" $env }}
+            {{- $elsewhere := or $env.QUEUEBOX_STORAGE (ne (dir $file) "/etc/queuebox/storage") }}
+            {{- if and .Values.secrets.migration $elsewhere }}
+            - --storage-file=/etc/queuebox/storage/url
             {{- end }}
-      volumes:
-        {{- range .Values.volumes }}
-        - {{ toJson . }}
-        {{- end }}
-        - name: storage
-          secret: {secretName: {{ .Values.secrets.migration | default .Values.secrets.storage | quote }}, defaultMode: 0440}
+          volumeMounts: {{- include "queuebox.mounts" (dict "Values" .Values "secrets" $secrets) | trim | nindent 12 }}
+      volumes: {{- include "queuebox.volumes" (dict "Values" .Values "secrets" $secrets) | trim | nindent 8 }}
 {{- end }}

@@ -1,11 +1,11 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "queuebox.labels" . | nindent 4 }}
+  name: {{ include "queuebox.objectName" . }}
+  labels: {{- include "queuebox.serverLabels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
   # No replica is ready during a database outage. That must not block a node drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
-    matchLabels: {{- include "queuebox.labels" . | nindent 6 }}
+    matchLabels: {{- include "queuebox.serverLabels" . | nindent 6 }}
