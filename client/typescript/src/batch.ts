@@ -132,7 +132,11 @@ export class BatchCalls {
 
   async acceptFailures(): Promise<Batch> {
     const { acceptBatchFailures } = ProducerService.method;
-    const response = await this.connection.call(acceptBatchFailures, () => this.#request, this.options);
+    const response = await this.connection.call(
+      acceptBatchFailures,
+      () => this.#request,
+      this.options,
+    );
     return toBatch(response.batch!);
   }
 

@@ -3,12 +3,12 @@ package dev.queuebox;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.google.common.hash.Hashing;
+import dev.queuebox.v1.AcceptBatchFailuresRequest;
 import dev.queuebox.v1.CancelBatchRequest;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
 import dev.queuebox.v1.GetBatchRequest;
 import dev.queuebox.v1.ProducerServiceGrpc;
-import dev.queuebox.v1.AcceptBatchFailuresRequest;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.TreeSet;
@@ -87,7 +87,9 @@ record Batches(Producer producer) {
 
   Batch acceptFailures(String key) {
     var request =
-        AcceptBatchFailuresRequest.newBuilder().setQueue(producer.queue()).setBatchKey(checked(key));
+        AcceptBatchFailuresRequest.newBuilder()
+            .setQueue(producer.queue())
+            .setBatchKey(checked(key));
     var method = ProducerServiceGrpc.getAcceptBatchFailuresMethod();
     return convert(producer.transport().callWithRetries(method, request.build(), true).getBatch());
   }

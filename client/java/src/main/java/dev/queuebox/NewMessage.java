@@ -80,7 +80,10 @@ public final class NewMessage<T> {
     return this;
   }
 
-  /** Sets whether dead and cancelled members hold a callback. See {@link JobQueue#acceptBatchFailures}. */
+  /**
+   * Sets whether dead and cancelled members hold a callback. See {@link
+   * JobQueue#acceptBatchFailures}.
+   */
   public NewMessage<T> requireSuccess(boolean require) {
     options.setRequireSuccess(require);
     return this;
