@@ -147,8 +147,8 @@ func NewMetrics(maxQueueLabels int, lanes, causes []string) *Metrics {
 	m.signals = m.Enum("queuebox_signals_total",
 		"Signals sent on streams: `lost` (usually after RevokeClaim) or `stop_requested` (after Cancel).", "signal", "lost", "stop_requested")
 	m.claimsLost = m.Enum("queuebox_claims_lost_total",
-		"Claims ended by lease expiry or revocation, by holder: `pull` (an application's worker), `outbox` (a "+
-			"relay destination) or `inbox` (a relay router).", "component", "pull", "outbox", "inbox")
+		"[STABLE] Claims ended by lease expiry or revocation, by holder: `pull` (an application's worker), "+
+			"`outbox` (a relay destination) or `inbox` (a relay router).", "component", "pull", "outbox", "inbox")
 
 	m.notificationsReceived = m.counter("queuebox_notifications_received_total",
 		"Notifications received from other replicas. If it stalls while they enqueue messages that their own "+
