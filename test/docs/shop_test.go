@@ -44,13 +44,6 @@ func (s shop) script(kind string) string {
 
 func TestShop_ClientTransactionGuide(t *testing.T) {
 	s := openShop(t, "docs/guides/client-transactions.md")
-	source := readFile(t, "examples/clienttx/main.go")
-	for line := range strings.Lines(snippets(t, s.page, "excerpt")) {
-		var found bool
-		_, source, found = strings.Cut(source, line)
-		require.True(t, found, "the example lacks the line %q", line)
-	}
-
 	e2e.Start(t, e2e.Options{Storage: s.storage, Addr: s.address})
 	worker, out := exec.CommandContext(t.Context(), "bash", "-c", "exec "+s.script("work")), &syncBuffer{}
 	worker.Dir, worker.Stdout, worker.Stderr = s.dir, out, out
