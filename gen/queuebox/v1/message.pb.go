@@ -34,7 +34,8 @@ const (
 	MessageState_MESSAGE_STATE_PROCESSING MessageState = 2
 	// Completed by a worker.
 	MessageState_MESSAGE_STATE_COMPLETED MessageState = 3
-	// Dead-lettered. The message is not delivered again unless it is redriven.
+	// Dead-lettered. The message is not delivered again unless an operator redrives it, which returns
+	// it to the queue.
 	MessageState_MESSAGE_STATE_DEAD MessageState = 4
 	// Cancelled by a producer or an operator.
 	MessageState_MESSAGE_STATE_CANCELLED MessageState = 5
@@ -87,8 +88,9 @@ func (MessageState) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{0}
 }
 
-// MessageStatus says what a message is doing. It divides the unfinished states further, and can
-// change with time alone.
+// MessageStatus says what a message is doing. It is a more detailed form of MessageState, which
+// subdivides PENDING and PROCESSING. It can change without any call, for example when
+// available_time passes or a lease expires.
 type MessageStatus int32
 
 const (
@@ -100,8 +102,9 @@ const (
 	MessageStatus_MESSAGE_STATUS_SCHEDULED MessageStatus = 2
 	// Pending until available_time, after at least one attempt.
 	MessageStatus_MESSAGE_STATUS_RETRYING MessageStatus = 3
-	// Pending, and waiting for its ordering key or after_batch, whatever its available_time, or for
-	// a slot in its group once available_time has passed.
+	// Pending, and waiting for an earlier message with the same ordering key or for the batch named
+	// by after_batch. A message whose available_time has passed is also blocked while its group is at
+	// a limit.
 	MessageStatus_MESSAGE_STATUS_BLOCKED MessageStatus = 4
 	// Processing, with an active lease.
 	MessageStatus_MESSAGE_STATUS_RUNNING MessageStatus = 5
@@ -185,8 +188,8 @@ const (
 	DeadReason_DEAD_REASON_LEASE_EXPIRED DeadReason = 3
 	// The message passed its expire_time before it was completed.
 	DeadReason_DEAD_REASON_EXPIRED DeadReason = 4
-	// The message was enqueued in a client transaction, and its idempotency key already belonged to a
-	// message with different content.
+	// The message was enqueued in an application's own database transaction, and its idempotency key
+	// already belonged to a message with different content.
 	DeadReason_DEAD_REASON_IDEMPOTENCY_KEY_REUSED DeadReason = 5
 )
 
@@ -419,7 +422,7 @@ const (
 	AttemptOutcome_ATTEMPT_OUTCOME_UNSPECIFIED AttemptOutcome = 0
 	// The lease expired before the worker settled the claim.
 	AttemptOutcome_ATTEMPT_OUTCOME_LEASE_EXPIRED AttemptOutcome = 1
-	// The worker called Retry.
+	// The worker called Retry. If that was the last attempt, the message was dead-lettered.
 	AttemptOutcome_ATTEMPT_OUTCOME_RETRIED AttemptOutcome = 2
 	// The worker called DeadLetter.
 	AttemptOutcome_ATTEMPT_OUTCOME_REJECTED AttemptOutcome = 3
@@ -480,7 +483,7 @@ func (AttemptOutcome) EnumDescriptor() ([]byte, []int) {
 //
 // Only AdminService sets failed_attempts, status, error_group, payload_preview,
 // max_attempts_inherited, blocks_ordering_key and replace_pending. Like that service, these fields
-// and their types are exempt from the compatibility promise.
+// and their types may change incompatibly in a later release.
 type Message struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Server-assigned identifier, opaque to clients.
@@ -535,8 +538,8 @@ type Message struct {
 	FinishTime *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=finish_time,json=finishTime,proto3" json:"finish_time,omitempty"`
 	// The last 10 failed attempts, oldest first. Only GetMessage sets this field.
 	FailedAttempts []*FailedAttempt `protobuf:"bytes,24,rep,name=failed_attempts,json=failedAttempts,proto3" json:"failed_attempts,omitempty"`
-	// True if the message waits for an earlier message with the same ordering key, for a slot in its
-	// group, or for the batch named by after_batch.
+	// True if the message waits for an earlier message with the same ordering key, for its group to
+	// fall below a limit, or for the batch named by after_batch.
 	Blocked bool `protobuf:"varint,25,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	// Key-value pairs from EnqueueRequest.metadata, such as the W3C trace context.
 	Metadata map[string]string `protobuf:"bytes,27,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -559,8 +562,9 @@ type Message struct {
 	PayloadPreview []byte `protobuf:"bytes,37,opt,name=payload_preview,json=payloadPreview,proto3" json:"payload_preview,omitempty"`
 	// True if the message has no attempt limit of its own, so that max_attempts follows its queue.
 	MaxAttemptsInherited bool `protobuf:"varint,39,opt,name=max_attempts_inherited,json=maxAttemptsInherited,proto3" json:"max_attempts_inherited,omitempty"`
-	// True if the message is dead and, with ORDERING_MODE_BLOCK_ON_DEAD, its ordering key waits for it.
-	// Set by ExportMessages, and by ListMessages with include_payload.
+	// True if the message is dead and keeps later messages with its ordering key from being claimed,
+	// because the queue has ORDERING_MODE_BLOCK_ON_DEAD. Set by ExportMessages, and by ListMessages
+	// with include_payload.
 	BlocksOrderingKey bool `protobuf:"varint,40,opt,name=blocks_ordering_key,json=blocksOrderingKey,proto3" json:"blocks_ordering_key,omitempty"`
 	// Batch of which the message is a member.
 	BatchKey string `protobuf:"bytes,41,opt,name=batch_key,json=batchKey,proto3" json:"batch_key,omitempty"`
@@ -568,7 +572,7 @@ type Message struct {
 	BatchQueue string `protobuf:"bytes,42,opt,name=batch_queue,json=batchQueue,proto3" json:"batch_queue,omitempty"`
 	// Batch of this queue that the message waits or waited for.
 	AfterBatch string `protobuf:"bytes,43,opt,name=after_batch,json=afterBatch,proto3" json:"after_batch,omitempty"`
-	// True if dead and cancelled members of after_batch hold the message.
+	// True if the message also waits while any member of after_batch is dead or cancelled.
 	RequireSuccess bool `protobuf:"varint,44,opt,name=require_success,json=requireSuccess,proto3" json:"require_success,omitempty"`
 	// How the members of after_batch ended. Set once the batch has released the message.
 	BatchOutcome *BatchOutcome `protobuf:"bytes,45,opt,name=batch_outcome,json=batchOutcome,proto3" json:"batch_outcome,omitempty"`

@@ -37,7 +37,8 @@ type EnqueueRequest struct {
 	// Optional deduplication key, at most 255 bytes. While the queue retains a message with this key,
 	// another enqueue with the key returns that message if the content is the same, and otherwise
 	// fails with IDEMPOTENCY_KEY_REUSED. The content is the payload, content_type, attributes,
-	// ordering_key, priority, max_attempts, after_batch, and the group and batch unless inherited.
+	// ordering_key, priority, max_attempts, after_batch, group and batch. A group or batch that a
+	// follow-up inherited is not compared; see leave_group and leave_batch.
 	IdempotencyKey string `protobuf:"bytes,5,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	// Optional, at most 255 bytes. Messages with the same ordering key are claimed one at a time, in
 	// enqueue order.
@@ -60,33 +61,39 @@ type EnqueueRequest struct {
 	// The keys "traceparent" and "tracestate" hold the W3C trace context. If "traceparent" is absent,
 	// the server copies both values from the request headers, provided that the call is unary.
 	Metadata map[string]string `protobuf:"bytes,15,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Optional group, such as a tenant; at most 255 bytes. The queue's group limits apply to each
-	// group separately, and groups take turns.
+	// Optional group, such as a tenant; at most 255 bytes. The queue's max_in_flight_per_group and
+	// max_claims_per_second_per_group apply to each group separately, so that one group's backlog
+	// does not hold up the others.
 	GroupKey string `protobuf:"bytes,16,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
-	// If true, the message supersedes the older messages that have the same ordering_key, which is
-	// required, unless they are running. Together with delay_ms, this debounces the key. It cannot be
-	// combined with batch_key, and such a follow-up inherits no batch.
+	// If true, the server cancels the older pending messages that have the same ordering_key. A
+	// running message is not interrupted. Together with delay_ms, this debounces the key: only the
+	// last of a quick series of messages runs. Requires ordering_key, and cannot be combined with
+	// batch_key.
 	ReplacePending bool `protobuf:"varint,19,opt,name=replace_pending,json=replacePending,proto3" json:"replace_pending,omitempty"`
-	// With replace_pending, the longest time for which replacements may postpone the work, in
-	// milliseconds from the first replaced message; 0 means unlimited. At least delay_ms.
+	// Limits how long a series of replace_pending messages can postpone the work. The message becomes
+	// claimable at most this many milliseconds after the first of the series was enqueued. 0 means no
+	// limit; any other value must be at least delay_ms.
 	MaxDelayMs int64 `protobuf:"varint,20,opt,name=max_delay_ms,json=maxDelayMs,proto3" json:"max_delay_ms,omitempty"`
 	// Optional batch of which the message is a member, at most 255 bytes. The first member creates the
 	// batch. Fails with BATCH_CLOSED once the batch has released a callback or was cancelled.
 	BatchKey string `protobuf:"bytes,21,opt,name=batch_key,json=batchKey,proto3" json:"batch_key,omitempty"`
-	// Home queue of batch_key, which is the queue of its callback. The default is `queue`. Requires
-	// the producer role there.
+	// Home queue of the batch that batch_key names. The default is `queue`. The caller needs the
+	// producer role on the home queue.
 	BatchQueue string `protobuf:"bytes,22,opt,name=batch_queue,json=batchQueue,proto3" json:"batch_queue,omitempty"`
-	// Makes the message a callback of this batch, whose home queue is `queue`. It becomes claimable
-	// when no member is unfinished. Fails with BATCH_NOT_FOUND unless the batch has a member, which may
-	// be in the same request. Cannot be combined with ordering_key, expire_time or membership of the
-	// same batch.
+	// Key of a batch that the message waits for, which makes the message a callback. The home queue
+	// of that batch must be `queue`. The message becomes claimable when every member is completed,
+	// dead or cancelled. The call fails with BATCH_NOT_FOUND unless the batch has a member, which may
+	// be in the same request. A callback cannot have an ordering_key or an expire_time, and cannot be
+	// a member of the batch that it waits for.
 	AfterBatch string `protobuf:"bytes,23,opt,name=after_batch,json=afterBatch,proto3" json:"after_batch,omitempty"`
-	// If true, dead and cancelled members of after_batch also hold the callback. See AcceptBatchFailures.
+	// If true, the callback also waits while any member of after_batch is dead or cancelled. To end
+	// that wait, call AcceptBatchFailures.
 	RequireSuccess bool `protobuf:"varint,24,opt,name=require_success,json=requireSuccess,proto3" json:"require_success,omitempty"`
-	// A follow-up without a group_key joins the group of the completed message, unless this is true.
+	// Applies to the messages in CompleteRequest.follow_ups. A follow-up without a group_key inherits
+	// the group of the completed message, unless this is true.
 	LeaveGroup bool `protobuf:"varint,25,opt,name=leave_group,json=leaveGroup,proto3" json:"leave_group,omitempty"`
-	// A follow-up without a batch_key joins the batch of the completed message, unless this or
-	// replace_pending is true.
+	// Applies to the messages in CompleteRequest.follow_ups. A follow-up without a batch_key inherits
+	// the batch of the completed message, unless this or replace_pending is true.
 	LeaveBatch    bool `protobuf:"varint,26,opt,name=leave_batch,json=leaveBatch,proto3" json:"leave_batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -701,9 +708,9 @@ type WaitMessageResponse struct {
 	ClaimTime *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=claim_time,json=claimTime,proto3" json:"claim_time,omitempty"`
 	// When the message was completed, dead-lettered or cancelled.
 	FinishTime *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=finish_time,json=finishTime,proto3" json:"finish_time,omitempty"`
-	// True if a client transaction committed the message and the server refused it, for example
-	// because of its size. The state is then DEAD, reason_code is "refused", last_error gives the
-	// reason and finish_time is not set. Like a dead message, it runs only if an operator retries it.
+	// True if the server refused the message after a transactional enqueue, for example because of
+	// its size. The state is then DEAD, reason_code is "refused", last_error gives the reason and
+	// finish_time is not set. Like a dead message, it runs only if an operator retries it.
 	Refused       bool `protobuf:"varint,15,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -844,15 +851,16 @@ func (x *WaitMessageResponse) GetRefused() bool {
 	return false
 }
 
-// Batch is a set of messages that callbacks can wait for. Its record lasts while a member or
-// callback is unfinished or dead, and a week longer.
+// Batch is a set of messages that callbacks can wait for. The server keeps a batch while any of its
+// members or callbacks is unfinished or dead, and for a week after that.
 type Batch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the home queue.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	// Name of the batch.
 	BatchKey string `protobuf:"bytes,2,opt,name=batch_key,json=batchKey,proto3" json:"batch_key,omitempty"`
-	// Number of members that are pending or running, await ingestion or were refused.
+	// Number of members that are pending or running. It includes the members from transactional
+	// enqueues that the server has not checked yet or has refused.
 	UnfinishedCount int64 `protobuf:"varint,3,opt,name=unfinished_count,json=unfinishedCount,proto3" json:"unfinished_count,omitempty"`
 	// Number of completed members.
 	CompletedCount int64 `protobuf:"varint,4,opt,name=completed_count,json=completedCount,proto3" json:"completed_count,omitempty"`
@@ -1339,9 +1347,13 @@ type DeclareQueueRequest struct {
 	MaxInFlightPerGroup *int32 `protobuf:"varint,11,opt,name=max_in_flight_per_group,json=maxInFlightPerGroup,proto3,oneof" json:"max_in_flight_per_group,omitempty"`
 	// Maximum number of messages claimed per second in each group; 0 means unlimited.
 	MaxClaimsPerSecondPerGroup *float64 `protobuf:"fixed64,12,opt,name=max_claims_per_second_per_group,json=maxClaimsPerSecondPerGroup,proto3,oneof" json:"max_claims_per_second_per_group,omitempty"`
-	// Set by a process that may not be one of the queue's workers, whatever its role. The call then
-	// only compares if the queue has settings that were declared without this field. It needs no
-	// worker role to change a queue that nobody has configured and no worker has used.
+	// Set this in a producer, so that the call never replaces the settings that a worker declared,
+	// even if the caller has the worker role. Settings count as a worker's if they were declared
+	// without this field.
+	//
+	// A producer's first enqueue may have created the queue with the default settings. With this
+	// field, a caller without the worker role can therefore change a queue that nobody has configured
+	// and from which no worker has claimed.
 	DeferToWorkers bool `protobuf:"varint,13,opt,name=defer_to_workers,json=deferToWorkers,proto3" json:"defer_to_workers,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

@@ -34,6 +34,15 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // ProducerService declares queues, enqueues and cancels messages and waits for their results.
+//
+// A batch is a named set of messages, its members, that other messages can wait for. It is
+// unrelated to BatchEnqueue. A callback is a message that is enqueued with after_batch. When all
+// members have finished, the batch releases the callback, which makes it claimable. A batch is
+// identified by its key and its home queue, which is the queue of its callbacks.
+//
+// An application can also enqueue a message inside its own database transaction, without this API.
+// This is called a transactional enqueue; see docs/guides/client-transactions.md. The server checks
+// such a message after the commit, and then either adds it to its queue or refuses it.
 type ProducerServiceClient interface {
 	// Enqueue stores one message. It is safe to retry if idempotency_key is set.
 	Enqueue(ctx context.Context, in *EnqueueRequest, opts ...grpc.CallOption) (*EnqueueResponse, error)
@@ -44,9 +53,9 @@ type ProducerServiceClient interface {
 	// renewal. The worker may still complete the message.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
-	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
-	// reports a message that the server refused after a transactional enqueue as dead. It changes
-	// nothing and is safe to retry.
+	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. If
+	// the server refused the message after a transactional enqueue, the reported state is DEAD. The
+	// call changes nothing and is safe to retry.
 	WaitMessage(ctx context.Context, in *WaitMessageRequest, opts ...grpc.CallOption) (*WaitMessageResponse, error)
 	// GetBatch returns the counts of a batch, or fails with BATCH_NOT_FOUND. It requires the producer
 	// or observer role on the batch's home queue.
@@ -58,11 +67,15 @@ type ProducerServiceClient interface {
 	// batch are dead or cancelled, now or later. The callbacks still wait for unfinished members. The
 	// call requires the producer role on the home queue, and is safe to retry.
 	AcceptBatchFailures(ctx context.Context, in *AcceptBatchFailuresRequest, opts ...grpc.CallOption) (*AcceptBatchFailuresResponse, error)
-	// DeclareQueue creates a missing queue with the given settings. If the queue exists and the
-	// caller has the worker role, the settings replace the queue's previous declaration as a whole;
-	// an operator's values still win. For other callers it only compares, except as defer_to_workers
-	// describes. It also only compares if the server does not create queues, and then fails with
-	// QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
+	// DeclareQueue creates a missing queue with the given settings. It is safe to retry.
+	//
+	// If the queue exists and the caller has the worker role, the settings replace the queue's
+	// previous declaration as a whole. Values that an operator has set take precedence over declared
+	// ones. For other callers, the call changes nothing, and reports how the queue's settings differ
+	// from the given ones. See defer_to_workers for the exceptions.
+	//
+	// If the server is configured not to create queues, the call only reports the differences,
+	// whoever makes it. It then fails with QUEUE_NOT_FOUND if the queue is missing.
 	DeclareQueue(ctx context.Context, in *DeclareQueueRequest, opts ...grpc.CallOption) (*DeclareQueueResponse, error)
 }
 
@@ -159,6 +172,15 @@ func (c *producerServiceClient) DeclareQueue(ctx context.Context, in *DeclareQue
 // for forward compatibility.
 //
 // ProducerService declares queues, enqueues and cancels messages and waits for their results.
+//
+// A batch is a named set of messages, its members, that other messages can wait for. It is
+// unrelated to BatchEnqueue. A callback is a message that is enqueued with after_batch. When all
+// members have finished, the batch releases the callback, which makes it claimable. A batch is
+// identified by its key and its home queue, which is the queue of its callbacks.
+//
+// An application can also enqueue a message inside its own database transaction, without this API.
+// This is called a transactional enqueue; see docs/guides/client-transactions.md. The server checks
+// such a message after the commit, and then either adds it to its queue or refuses it.
 type ProducerServiceServer interface {
 	// Enqueue stores one message. It is safe to retry if idempotency_key is set.
 	Enqueue(context.Context, *EnqueueRequest) (*EnqueueResponse, error)
@@ -169,9 +191,9 @@ type ProducerServiceServer interface {
 	// renewal. The worker may still complete the message.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
-	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
-	// reports a message that the server refused after a transactional enqueue as dead. It changes
-	// nothing and is safe to retry.
+	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. If
+	// the server refused the message after a transactional enqueue, the reported state is DEAD. The
+	// call changes nothing and is safe to retry.
 	WaitMessage(context.Context, *WaitMessageRequest) (*WaitMessageResponse, error)
 	// GetBatch returns the counts of a batch, or fails with BATCH_NOT_FOUND. It requires the producer
 	// or observer role on the batch's home queue.
@@ -183,11 +205,15 @@ type ProducerServiceServer interface {
 	// batch are dead or cancelled, now or later. The callbacks still wait for unfinished members. The
 	// call requires the producer role on the home queue, and is safe to retry.
 	AcceptBatchFailures(context.Context, *AcceptBatchFailuresRequest) (*AcceptBatchFailuresResponse, error)
-	// DeclareQueue creates a missing queue with the given settings. If the queue exists and the
-	// caller has the worker role, the settings replace the queue's previous declaration as a whole;
-	// an operator's values still win. For other callers it only compares, except as defer_to_workers
-	// describes. It also only compares if the server does not create queues, and then fails with
-	// QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
+	// DeclareQueue creates a missing queue with the given settings. It is safe to retry.
+	//
+	// If the queue exists and the caller has the worker role, the settings replace the queue's
+	// previous declaration as a whole. Values that an operator has set take precedence over declared
+	// ones. For other callers, the call changes nothing, and reports how the queue's settings differ
+	// from the given ones. See defer_to_workers for the exceptions.
+	//
+	// If the server is configured not to create queues, the call only reports the differences,
+	// whoever makes it. It then fails with QUEUE_NOT_FOUND if the queue is missing.
 	DeclareQueue(context.Context, *DeclareQueueRequest) (*DeclareQueueResponse, error)
 	mustEmbedUnimplementedProducerServiceServer()
 }

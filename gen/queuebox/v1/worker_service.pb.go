@@ -28,7 +28,8 @@ type EmptyReason int32
 const (
 	// Not set, as when the response contains messages.
 	EmptyReason_EMPTY_REASON_UNSPECIFIED EmptyReason = 0
-	// No message is ready. ExplainQueue tells whether some wait for an ordering key or a group.
+	// No message can be claimed now. Messages may still be waiting for their ordering key or for a
+	// group limit, which AdminService.ExplainQueue reports.
 	EmptyReason_EMPTY_REASON_NONE_READY EmptyReason = 1
 	// The queue is paused.
 	EmptyReason_EMPTY_REASON_PAUSED EmptyReason = 2
@@ -105,7 +106,8 @@ const (
 	SettleOutcome_SETTLE_OUTCOME_COMPLETED SettleOutcome = 1
 	// The message is pending again, for another attempt.
 	SettleOutcome_SETTLE_OUTCOME_RETRIED SettleOutcome = 2
-	// Dead-lettered. The message is not delivered again unless it is redriven.
+	// Dead-lettered. The message is not delivered again unless an operator redrives it, which returns
+	// it to the queue.
 	SettleOutcome_SETTLE_OUTCOME_DEAD SettleOutcome = 3
 	// The message is pending again, and the attempt was not counted.
 	SettleOutcome_SETTLE_OUTCOME_RELEASED SettleOutcome = 4
@@ -426,8 +428,9 @@ type RenewRequest struct {
 	// State from which a later attempt resumes, at most 16 KiB. It is delivered with the next claim.
 	// Unset keeps the stored checkpoint, and empty clears it.
 	Checkpoint []byte `protobuf:"bytes,5,opt,name=checkpoint,proto3,oneof" json:"checkpoint,omitempty"`
-	// Orders the checkpoints of one claim, because calls can arrive out of order. The checkpoint is
-	// ignored if the claim has already saved one with a higher number. Must not be negative.
+	// Increase this number with each checkpoint that you save under one claim_token. Calls can arrive
+	// out of order, so the server ignores a checkpoint if the claim has already saved one with a
+	// higher number. Must not be negative.
 	CheckpointSequence int64 `protobuf:"varint,6,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
 	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
 	// the stored text, and empty clears it.
@@ -1360,14 +1363,16 @@ type ReleaseRequest struct {
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
 	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
-	// Delay before the message becomes claimable again, in milliseconds. With 0, the message keeps its
-	// place in the queue, so the next claim is likely to return it. To let other messages go first,
-	// pass at least 1. A message in a group never keeps its place, nor does one with unhandled_error.
+	// Delay before the message becomes claimable again, in milliseconds. With 0, the message keeps
+	// its place in the queue, so the next claim is likely to return it. To let other messages go
+	// first, pass at least 1. If the message has a group_key, or if unhandled_error is set, it always
+	// goes behind the waiting messages.
 	DelayMs int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
-	// Why this worker cannot handle the message, such as that it does not know the task. The message
-	// shows the text in its last_error, with the reason code "unhandled", and the server chooses the
-	// delay. From an hour after the message was first found unhandled, the call has the effect of
-	// Retry. Cannot be combined with delay_ms.
+	// Why this worker cannot handle the message, for example because it has no handler for the task.
+	// The server stores the text in last_error, with the reason code "unhandled", and chooses the
+	// delay. Once an hour has passed since the first such release of the message, the call has the
+	// effect of Retry: it counts the attempt, and can dead-letter the message. Cannot be combined
+	// with delay_ms.
 	UnhandledError string `protobuf:"bytes,8,opt,name=unhandled_error,json=unhandledError,proto3" json:"unhandled_error,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1446,8 +1451,8 @@ type ReleaseResponse struct {
 	// Normally RELEASED. It is DEAD if the message has passed its expire_time, and CANCELLED if
 	// cancellation was requested. With unhandled_error, it can be any outcome of Retry.
 	Outcome SettleOutcome `protobuf:"varint,2,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
-	// When the message becomes claimable again. If it kept its place, this is the time at which it
-	// became claimable before.
+	// When the message becomes claimable again. If it kept its place in the queue, this is its
+	// previous available_time, which is in the past.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	// Time on the database clock when the server produced this response.
 	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
@@ -1854,10 +1859,13 @@ type HeartbeatRequest struct {
 	Queue string `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
 	// Leases to renew, at most 1000.
 	Renewals []*RenewItem `protobuf:"bytes,4,rep,name=renewals,proto3" json:"renewals,omitempty"`
-	// Once a request has set this field, the server ends the stream's leases when the client closes the
-	// stream or the connection breaks. These are the leases, at most 16384, whose latest renewal was on
-	// this stream. Unlike a Release, this counts the attempt. The option has no effect if the server
-	// closes the stream, crashes or has already sent draining.
+	// If true, leases expire at once when the client closes this stream or the connection breaks.
+	// This applies to every lease whose latest renewal was on this stream, up to 16384 of them. As
+	// with any expired lease, the attempt counts. Once a request has set the field, it stays in
+	// effect for the stream.
+	//
+	// The leases do not expire early if the server closes the stream, crashes or has already sent a
+	// response with draining set.
 	ExpireOnClose bool `protobuf:"varint,5,opt,name=expire_on_close,json=expireOnClose,proto3" json:"expire_on_close,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -7,6 +7,15 @@ from queuebox.v1 import producer_service_pb2 as queuebox_dot_v1_dot_producer__se
 
 class ProducerServiceStub(object):
     """ProducerService declares queues, enqueues and cancels messages and waits for their results.
+
+    A batch is a named set of messages, its members, that other messages can wait for. It is
+    unrelated to BatchEnqueue. A callback is a message that is enqueued with after_batch. When all
+    members have finished, the batch releases the callback, which makes it claimable. A batch is
+    identified by its key and its home queue, which is the queue of its callbacks.
+
+    An application can also enqueue a message inside its own database transaction, without this API.
+    This is called a transactional enqueue; see docs/guides/client-transactions.md. The server checks
+    such a message after the commit, and then either adds it to its queue or refuses it.
     """
 
     def __init__(self, channel):
@@ -59,6 +68,15 @@ class ProducerServiceStub(object):
 
 class ProducerServiceServicer(object):
     """ProducerService declares queues, enqueues and cancels messages and waits for their results.
+
+    A batch is a named set of messages, its members, that other messages can wait for. It is
+    unrelated to BatchEnqueue. A callback is a message that is enqueued with after_batch. When all
+    members have finished, the batch releases the callback, which makes it claimable. A batch is
+    identified by its key and its home queue, which is the queue of its callbacks.
+
+    An application can also enqueue a message inside its own database transaction, without this API.
+    This is called a transactional enqueue; see docs/guides/client-transactions.md. The server checks
+    such a message after the commit, and then either adds it to its queue or refuses it.
     """
 
     def Enqueue(self, request, context):
@@ -86,9 +104,9 @@ class ProducerServiceServicer(object):
 
     def WaitMessage(self, request, context):
         """WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
-        fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
-        reports a message that the server refused after a transactional enqueue as dead. It changes
-        nothing and is safe to retry.
+        fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. If
+        the server refused the message after a transactional enqueue, the reported state is DEAD. The
+        call changes nothing and is safe to retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -120,11 +138,15 @@ class ProducerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeclareQueue(self, request, context):
-        """DeclareQueue creates a missing queue with the given settings. If the queue exists and the
-        caller has the worker role, the settings replace the queue's previous declaration as a whole;
-        an operator's values still win. For other callers it only compares, except as defer_to_workers
-        describes. It also only compares if the server does not create queues, and then fails with
-        QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
+        """DeclareQueue creates a missing queue with the given settings. It is safe to retry.
+
+        If the queue exists and the caller has the worker role, the settings replace the queue's
+        previous declaration as a whole. Values that an operator has set take precedence over declared
+        ones. For other callers, the call changes nothing, and reports how the queue's settings differ
+        from the given ones. See defer_to_workers for the exceptions.
+
+        If the server is configured not to create queues, the call only reports the differences,
+        whoever makes it. It then fails with QUEUE_NOT_FOUND if the queue is missing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -182,6 +204,15 @@ def add_ProducerServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class ProducerService(object):
     """ProducerService declares queues, enqueues and cancels messages and waits for their results.
+
+    A batch is a named set of messages, its members, that other messages can wait for. It is
+    unrelated to BatchEnqueue. A callback is a message that is enqueued with after_batch. When all
+    members have finished, the batch releases the callback, which makes it claimable. A batch is
+    identified by its key and its home queue, which is the queue of its callbacks.
+
+    An application can also enqueue a message inside its own database transaction, without this API.
+    This is called a transactional enqueue; see docs/guides/client-transactions.md. The server checks
+    such a message after the commit, and then either adds it to its queue or refuses it.
     """
 
     @staticmethod
