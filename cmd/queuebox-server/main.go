@@ -31,7 +31,7 @@ const (
 type commands struct {
 	Serve       serveCmd       `cmd:"" default:"withargs" help:"Run the server (default)."`
 	Migrate     migrateCmd     `cmd:"" help:"Create, upgrade or repair the database schema."`
-	Doctor      doctorCmd      `cmd:"" help:"Check the database and print a remedy for each problem. Exits with 1 on a fault."`
+	Doctor      doctorCmd      `cmd:"" help:"Check the database and print a remedy for each problem. Exits with 1 if a problem would keep QueueBox from running correctly."`
 	Token       tokenCmd       `cmd:"" help:"Bearer tokens: create, list, revoke."`
 	Relay       relayCmd       `cmd:"" help:"Sources, routers and destinations: test, replay."`
 	Version     versionCmd     `cmd:"" help:"Print the version."`

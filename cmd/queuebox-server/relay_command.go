@@ -14,8 +14,8 @@ import (
 )
 
 type relayCmd struct {
-	Test   relayTestCmd          `cmd:"" help:"Validate the relay's configuration and show what it does with a sample, offline."`
-	Replay ops.ReplayRejectedCmd `cmd:"" help:"Pass the events that a queue's sources rejected through the server's sources again."`
+	Test   relayTestCmd          `cmd:"" help:"Validate the configured sources, routers and destinations, and show what they would do with a sample message. Needs no server."`
+	Replay ops.ReplayRejectedCmd `cmd:"" help:"Retry the incoming events that a queue's sources rejected, using the server's current configuration."`
 }
 
 type relayTestCmd struct {
@@ -24,8 +24,8 @@ type relayTestCmd struct {
 	Queue  string `xor:"start" placeholder:"NAME" help:"Queue to which the sample is enqueued."`
 	ops.PayloadFlags
 	ContentType string            `placeholder:"TYPE" help:"Media type of the payload."`
-	Topic       string            `placeholder:"TOPIC" help:"Topic of the sample. A source's expressions can override it."`
-	OrderingKey string            `placeholder:"KEY" help:"Ordering key of the sample. A source's expressions can override it."`
+	Topic       string            `placeholder:"TOPIC" help:"Topic of the sample. A source that is configured to compute the topic can override it."`
+	OrderingKey string            `placeholder:"KEY" help:"Ordering key of the sample. A source that is configured to compute the key can override it."`
 	Header      map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Header of the sample, with --source. Repeatable."`
 	Attribute   map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Attribute of the sample, with --queue. Repeatable."`
 }

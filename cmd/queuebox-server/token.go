@@ -115,7 +115,7 @@ func expiryText(at time.Time) string {
 
 type tokenRevokeCmd struct {
 	tokenOptions
-	Target string `arg:"" help:"A token's id, a principal's name to revoke all its tokens, or - to read a token from standard input. Also accepts a token, which other users of the machine could then see."`
+	Target string `arg:"" help:"What to revoke: a token's id, a principal's name (for all its tokens), or - to read a token from standard input. You can also pass the token itself, but other users of the machine can then see it in the process list."`
 }
 
 func (c *tokenRevokeCmd) Run(a *app, env *ops.Env) error {

@@ -13,12 +13,12 @@ import (
 type batchCmd struct {
 	Get            batchGetCmd            `cmd:"" help:"Show the progress of a batch."`
 	AcceptFailures batchAcceptFailuresCmd `cmd:"" help:"Let a batch's callbacks run in spite of its dead and cancelled members."`
-	Cancel         batchCancelCmd         `cmd:"" help:"Cancel a batch's callbacks, and then its unfinished members."`
+	Cancel         batchCancelCmd         `cmd:"" help:"Cancel the messages that wait for a batch (its callbacks), and then the unfinished messages in it (its members)."`
 }
 
 // batchArgs selects one batch.
 type batchArgs struct {
-	Queue string `arg:"" predictor:"queue" help:"Name of the batch's home queue."`
+	Queue string `arg:"" predictor:"queue" help:"Queue that the batch belongs to, which is the queue of its callback."`
 	Batch string `arg:"" help:"Batch key."`
 	connection
 }

@@ -16,7 +16,7 @@ import (
 // previewFlags are shared by the commands that count messages and then change them.
 type previewFlags struct {
 	DryRun bool  `help:"Show what would change, and change nothing."`
-	Max    int32 `default:"0" placeholder:"N" help:"Maximum number of messages to change. 0 means all that match. Among pending messages, purge and cancel take waiting callbacks and then the newest."`
+	Max    int32 `default:"0" placeholder:"N" help:"Maximum number of messages to change. 0 means all that match. If more pending messages match than this, purge and cancel start with those that wait for a batch, and continue from newest to oldest."`
 	Yes    bool  `short:"y" help:"Skip the confirmation prompt."`
 }
 
@@ -32,7 +32,7 @@ type bulkFlags struct {
 	All bool `group:"Filter" help:"Select every message that the command applies to. Required if there is no other filter."`
 	filterFlags
 	previewFlags
-	Resume string `condition:"" placeholder:"TOKEN" help:"Continue a command that stopped early. That command prints what to run."`
+	Resume string `condition:"" placeholder:"TOKEN" help:"Continue a command that stopped early. When a command stops early, it prints the command line to run, including this token."`
 }
 
 // bulkRequest holds the fields that the requests of all bulk operations share.

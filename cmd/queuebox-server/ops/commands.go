@@ -17,7 +17,7 @@ type Commands struct {
 	Cancel     cancelCmd     `cmd:"" group:"Administration" help:"Cancel messages by ID or with a filter. If a message is running, its worker is asked to stop."`
 	Purge      purgeCmd      `cmd:"" group:"Administration" help:"Permanently delete unclaimed messages that match a filter."`
 	Export     exportCmd     `cmd:"" group:"Administration" help:"Write a queue's messages as JSON Lines. It changes nothing."`
-	Import     importCmd     `cmd:"" group:"Administration" help:"Add exported messages to a queue, in their states. It is safe to repeat."`
+	Import     importCmd     `cmd:"" group:"Administration" help:"Add exported messages to a queue, keeping their states, such as dead or completed. It is safe to repeat."`
 	Watch      watchCmd      `cmd:"" group:"Administration" help:"Print queue statistics periodically."`
 	Whoami     whoamiCmd     `cmd:"" group:"Administration" help:"Show the name, grants and limits that the server gives your credential."`
 	Completion completionCmd `cmd:"" group:"Administration" help:"Print a shell completion script."`
@@ -28,7 +28,7 @@ type queuesCmd struct {
 	Get    queuesGetCmd    `cmd:"" help:"Show a queue's settings."`
 	Create queuesCreateCmd `cmd:"" help:"Create a queue. Omitted settings use the server's defaults."`
 	Update queuesUpdateCmd `cmd:"" help:"Change a queue's settings. Omitted settings are unchanged."`
-	Pause  queuesPauseCmd  `cmd:"" help:"Stop new claims. Workers can still settle existing claims."`
+	Pause  queuesPauseCmd  `cmd:"" help:"Stop new claims. Workers can still finish the messages that they hold."`
 	Resume queuesResumeCmd `cmd:"" help:"Resume a paused queue."`
 	Delete queuesDeleteCmd `cmd:"" help:"Permanently delete a queue."`
 	Stats  queuesStatsCmd  `cmd:"" help:"Show message counts by state."`

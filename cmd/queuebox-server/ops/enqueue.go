@@ -19,13 +19,13 @@ type enqueueCmd struct {
 	Attribute      map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Message attribute. Repeatable."`
 	Metadata       map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Metadata entry, such as traceparent. Deduplication ignores it. Repeatable."`
 	OrderingKey    string            `placeholder:"KEY" help:"Messages with the same key are delivered one at a time, in order."`
-	GroupKey       string            `placeholder:"GROUP" help:"Group, such as a tenant. Groups take turns, within the queue's group limits."`
+	GroupKey       string            `placeholder:"GROUP" help:"Group that the message belongs to, such as a tenant. If the queue has group limits, they apply to each group, and the groups take turns at delivery."`
 	BatchKey       string            `condition:"" placeholder:"BATCH" help:"Make the message a member of this batch."`
-	BatchQueue     string            `condition:"" placeholder:"QUEUE" predictor:"queue" help:"Home queue of --batch-key, which holds its callback. Defaults to the message's queue."`
+	BatchQueue     string            `condition:"" placeholder:"QUEUE" predictor:"queue" help:"Queue that the batch of --batch-key belongs to, which is the queue of its callback (the message enqueued with --after-batch). Defaults to the message's queue."`
 	AfterBatch     string            `condition:"" placeholder:"BATCH" help:"Deliver the message once this batch has no unfinished member."`
 	RequireSuccess bool              `help:"With --after-batch, do not deliver the message while the batch has a dead or cancelled member."`
-	ReplacePending bool              `help:"Supersede the older messages of --ordering-key, unless they are running."`
-	MaxDelay       time.Duration     `placeholder:"DURATION" help:"With --replace-pending, the longest postponement, measured from the first replaced message."`
+	ReplacePending bool              `help:"Cancel the older pending messages that have the same --ordering-key, so that this message replaces them. A running message is not replaced."`
+	MaxDelay       time.Duration     `placeholder:"DURATION" help:"With --replace-pending, limit how long repeated replacements can postpone delivery. The message is ready at most this long after the first of the replaced messages was enqueued."`
 	Priority       int32             `placeholder:"N" help:"Priority. Larger values are delivered first."`
 	Delay          time.Duration     `xor:"when" placeholder:"DURATION" help:"Delay before the message can be claimed."`
 	At             *timeFlag         `xor:"when" placeholder:"TIME" help:"Earliest delivery time, such as 2026-11-30T07:00:00Z."`

@@ -27,7 +27,8 @@ type exportCmd struct {
 }
 
 func (*exportCmd) Help() string {
-	return "The command needs the admin role. It writes one Message of the API on each line, oldest first."
+	return "The command needs the admin role. It writes one message on each line, oldest first, in the JSON " +
+		"form of the API's Message type."
 }
 
 // Run writes the messages that match the filter, one on each line.

@@ -24,7 +24,7 @@ type filterFlags struct {
 	State           []string          `group:"Filter" placeholder:"STATE" enum:"pending,processing,completed,dead,cancelled" help:"Match any of these states: pending, processing, completed, dead, cancelled."`
 	Search          *string           `group:"Filter" placeholder:"WORDS" help:"Match a message ID, or words in the keys, attributes, last error and, if you may read it, the payload. Case is ignored."`
 	Task            *string           `group:"Filter" placeholder:"NAME" help:"Match a task."`
-	ErrorGroup      *string           `group:"Filter" placeholder:"ID" help:"Match the dead messages of a group that 'messages errors' lists."`
+	ErrorGroup      *string           `group:"Filter" placeholder:"ID" help:"Match the dead messages in one error group. Run 'messages errors' to list the groups and their IDs."`
 	DeadReason      []string          `group:"Filter" placeholder:"REASON" enum:"rejected,attempts-exhausted,lease-expired,expired,idempotency-key-reused" help:"Match any of these dead reasons: rejected, attempts-exhausted, lease-expired, expired, idempotency-key-reused."`
 	ReasonCode      []string          `group:"Filter" placeholder:"CODE" help:"Match any of these reason codes passed to Retry or DeadLetter."`
 	ErrorContains   *string           `group:"Filter" placeholder:"TEXT" help:"Match a substring of the last error."`
@@ -32,8 +32,8 @@ type filterFlags struct {
 	OrderingKey     *string           `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`
 	GroupKey        *string           `group:"Filter" placeholder:"GROUP" help:"Match the members of a group."`
 	BatchKey        *string           `group:"Filter" placeholder:"BATCH" help:"Match the members of a batch."`
-	BatchQueue      *string           `group:"Filter" placeholder:"QUEUE" predictor:"queue" help:"Home queue of --batch-key, if several queues use that key."`
-	AfterBatch      *string           `group:"Filter" placeholder:"BATCH" help:"Match the callbacks of a batch."`
+	BatchQueue      *string           `group:"Filter" placeholder:"QUEUE" predictor:"queue" help:"Queue that the batch of --batch-key belongs to. Use it if batches in several queues have that key."`
+	AfterBatch      *string           `group:"Filter" placeholder:"BATCH" help:"Match the callbacks of a batch: the messages that were enqueued to run after it."`
 	Worker          *string           `group:"Filter" placeholder:"NAME" help:"Match the ID of the current or most recent worker."`
 	Attribute       map[string]string `group:"Filter" mapsep:"none" placeholder:"NAME=VALUE" help:"Match an attribute exactly. Repeat the flag to require several."`
 	Since           *timeFlag         `group:"Filter" placeholder:"TIME" help:"Match messages created at or after a timestamp (2026-11-30T07:00:00Z) or a duration ago (2h)."`

@@ -20,7 +20,7 @@ const defaultGroup = "(default)"
 
 type groupsCmd struct {
 	List   groupsListCmd   `cmd:"" default:"withargs" help:"List a queue's largest groups."`
-	Pause  groupsPauseCmd  `cmd:"" help:"Stop delivering a group's messages. Workers can still settle existing claims."`
+	Pause  groupsPauseCmd  `cmd:"" help:"Stop delivering a group's messages. Workers can still finish the messages that they hold."`
 	Resume groupsResumeCmd `cmd:"" help:"Resume a paused group."`
 }
 
@@ -31,7 +31,8 @@ type groupsListCmd struct {
 }
 
 func (*groupsListCmd) Help() string {
-	return "ADMITTED counts the messages that hold a slot, and WAITING those that are due and have none."
+	return "A group's limit is a number of slots, and a message needs a slot before a worker can claim it. ADMITTED " +
+		"counts the messages that hold a slot. WAITING counts the messages that are due but have no slot yet."
 }
 
 // Run lists the queue's largest groups.

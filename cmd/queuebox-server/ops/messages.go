@@ -334,14 +334,14 @@ func formatPayload(b []byte) string {
 type messagesRevokeCmd struct {
 	Queue     string    `arg:"" predictor:"queue" help:"Queue name."`
 	ID        string    `arg:"" name:"id" help:"Message ID."`
-	ClaimTime time.Time `placeholder:"TIME" help:"Revoke only the claim made at this time, the message's claimTime in JSON output. Default: the current claim."`
+	ClaimTime time.Time `placeholder:"TIME" help:"Revoke the claim only if it was made at this time. The message's JSON output shows the time as claimTime. Default: the current claim."`
 	Refund    bool      `help:"Do not count the revoked attempt. Otherwise, revoking the last attempt dead-letters the message."`
 	connection
 }
 
 func (*messagesRevokeCmd) Help() string {
-	return "The command prints the claim's --claim-time. With that flag it never revokes a later claim, so it is safe " +
-		"to repeat."
+	return "The command prints the time at which the claim was made. To repeat the command safely, pass that time as " +
+		"--claim-time, so that it cannot revoke a later claim on the same message."
 }
 
 // Run revokes a claim and prints the updated message.

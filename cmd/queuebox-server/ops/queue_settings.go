@@ -22,7 +22,7 @@ import (
 
 // settingsFlags holds queue settings. A nil field means that the flag was omitted.
 type settingsFlags struct {
-	File string `placeholder:"PATH" predictor:"file" help:"Start from the output of 'queues get -o json' in this file, or on standard input if PATH is -."`
+	File string `placeholder:"PATH" predictor:"file" help:"Read the settings from a file that holds the output of 'queues get -o json', or from standard input if PATH is -. Other flags override the file."`
 
 	Lease              *time.Duration `group:"Settings" placeholder:"DURATION" help:"Lease duration for claims that do not request one."`
 	MinLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Minimum lease duration."`
@@ -32,17 +32,17 @@ type settingsFlags struct {
 	RetryMin           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Delay before the first retry."`
 	RetryMax           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Maximum retry delay."`
 	RetryMultiplier    *float64       `group:"Settings" placeholder:"FACTOR" help:"Retry backoff multiplier (1 to 10)."`
-	RetryJitter        *float64       `group:"Settings" placeholder:"FRACTION" help:"Fraction of each retry delay that is randomized (0 to 1)."`
+	RetryJitter        *float64       `group:"Settings" placeholder:"FRACTION" help:"Largest fraction by which each retry delay is randomly shortened (0 to 1)."`
 	MaxInFlight        *int32         `type:"limit" group:"Settings" placeholder:"N" help:"Maximum number of concurrently claimed messages, or 'unlimited'."`
 	MaxClaimsPerSecond *float64       `type:"limit" group:"Settings" placeholder:"N" help:"Maximum messages claimed per second, or 'unlimited'."`
-	Ordering           *string        `group:"Settings" placeholder:"MODE" enum:"skip-dead,block-on-dead" help:"How a dead message affects its ordering key: skip-dead delivers the next message; block-on-dead waits for a redrive or purge."`
+	Ordering           *string        `group:"Settings" placeholder:"MODE" enum:"skip-dead,block-on-dead" help:"What happens to later messages with the same ordering key when a message is dead-lettered: skip-dead delivers them, and block-on-dead holds them until you redrive or purge the dead message."`
 	CompletedRetention *time.Duration `group:"Settings" placeholder:"DURATION" help:"Retention period for completed messages (at least 10m)."`
 	DeadRetention      *time.Duration `type:"limit" group:"Settings" placeholder:"DURATION" help:"Retention period for dead messages, or 'unlimited'."`
 	MaxMessages        *int64         `type:"limit" group:"Settings" placeholder:"N" help:"Maximum number of unfinished messages, or 'unlimited'."`
 
 	MaxInFlightPerGroup        *int32   `type:"limit" group:"Settings" placeholder:"N" help:"Maximum number of concurrently claimed messages in each group, or 'unlimited'."`
 	MaxClaimsPerSecondPerGroup *float64 `type:"limit" group:"Settings" placeholder:"N" help:"Maximum messages claimed per second in each group, or 'unlimited'."`
-	GroupOverride              []string `group:"Settings" sep:"none" placeholder:"GROUP=N[,RATE]" help:"In-flight limit and claims per second of one group; 0 or no RATE uses the queue's. Repeatable. GROUP=0 removes one group's limits, and 'none' all."`
+	GroupOverride              []string `group:"Settings" sep:"none" placeholder:"GROUP=N[,RATE]" help:"Give one group its own limits: at most N concurrently claimed messages and RATE claims per second. A limit that is 0 or omitted falls back to the queue's limit per group. GROUP=0 removes the override of that group, and 'none' removes those of all groups. Repeatable."`
 }
 
 // setting connects a command-line flag to the Queue field that it sets.

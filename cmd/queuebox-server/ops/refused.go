@@ -60,7 +60,7 @@ func (c *refusedListCmd) Run(e *Env) error {
 // refusedFlags select the messages to retry or discard.
 type refusedFlags struct {
 	Queue          string `arg:"" predictor:"queue" help:"Queue name."`
-	IdempotencyKey string `xor:"which" required:"" placeholder:"KEY" help:"Select the message by the reference that its enqueue returned."`
+	IdempotencyKey string `xor:"which" required:"" placeholder:"KEY" help:"Select the message by its idempotency key, which is the reference that the enqueue call returned to the application."`
 	All            bool   `xor:"which" required:"" help:"Select all refused messages of the queue."`
 	connection
 }

@@ -15,15 +15,15 @@ type rescheduleCmd struct {
 	AllPending   bool           `group:"Filter" help:"Same as --all."`
 	Delay        *time.Duration `xor:"when" placeholder:"DURATION" help:"Postpone the messages until this long from now."`
 	At           *timeFlag      `xor:"when" placeholder:"TIME" help:"Postpone the messages until this time, such as 2026-11-30T07:00:00Z."`
-	AllowEarlier bool           `help:"Also move scheduled messages or, with --delay or --at, all that are due after the new time."`
+	AllowEarlier bool           `help:"With --delay or --at, also move messages that are due after the new time, which makes them due earlier. Without those flags, make scheduled messages due now as well as retrying ones."`
 	bulkFlags
 	connection
 }
 
 func (*rescheduleCmd) Help() string {
-	return "The command makes retrying messages due now, and scheduled ones if you pass --status=scheduled, --id or " +
-		"--allow-earlier. With --delay or --at, it postpones them instead. It skips a message that would expire " +
-		"before the new time."
+	return "The command makes messages that wait for a retry due now. It does the same for scheduled messages, which " +
+		"wait for their first attempt, only if you pass --status=scheduled, --id or --allow-earlier. With --delay " +
+		"or --at, it postpones messages instead. It skips a message that would expire before the new time."
 }
 
 // Run reschedules the pending messages that match the filter.

@@ -18,12 +18,12 @@ import (
 type schedulesCmd struct {
 	List    schedulesListCmd    `cmd:"" help:"List the server's schedules with their next runs."`
 	Get     schedulesGetCmd     `cmd:"" help:"Show a schedule."`
-	Put     schedulesPutCmd     `cmd:"" help:"Store a schedule, or replace its definition. An omitted payload is kept."`
+	Put     schedulesPutCmd     `cmd:"" help:"Store a schedule, or replace its definition. If you give no payload, the stored payload is kept."`
 	Delete  schedulesDeleteCmd  `cmd:"" help:"Delete a stored schedule. Its messages are kept."`
 	Pause   schedulesPauseCmd   `cmd:"" help:"Stop a stored schedule from enqueueing messages."`
-	Resume  schedulesResumeCmd  `cmd:"" help:"Continue a paused schedule with its next tick."`
+	Resume  schedulesResumeCmd  `cmd:"" help:"Resume a paused schedule, starting at its next scheduled time."`
 	Run     schedulesRunCmd     `cmd:"" help:"Enqueue a schedule's message now."`
-	Preview schedulesPreviewCmd `cmd:"" help:"Show the next ticks of a schedule, or of --cron or --every."`
+	Preview schedulesPreviewCmd `cmd:"" help:"Show the next scheduled times of an existing schedule, or of a --cron or --every value."`
 }
 
 type schedulesListCmd struct {
@@ -152,7 +152,7 @@ func (c *schedulesGetCmd) Run(e *Env) error {
 
 type timingFlags struct {
 	Cron     string        `xor:"timing" placeholder:"EXPRESSION" help:"Five-field cron expression, or a descriptor such as @daily."`
-	Every    time.Duration `xor:"timing" placeholder:"DURATION" help:"Interval between ticks, in whole seconds."`
+	Every    time.Duration `xor:"timing" placeholder:"DURATION" help:"Interval between scheduled times, in whole seconds."`
 	TimeZone string        `placeholder:"ZONE" help:"IANA time zone of --cron. Default UTC."`
 }
 
@@ -164,15 +164,15 @@ func (c *timingFlags) schedule(queue, name string) (*queueboxv1.Schedule, error)
 type schedulesPutCmd struct {
 	scheduleArgs
 	timingFlags
-	File        string            `placeholder:"PATH" predictor:"file" help:"Start from the output of 'schedules get -o json' in this file, or on standard input if PATH is -."`
+	File        string            `placeholder:"PATH" predictor:"file" help:"Read the schedule from a file that holds the output of 'schedules get -o json', or from standard input if PATH is -. Other flags override the file."`
 	Payload     *string           `xor:"body" placeholder:"TEXT" help:"Payload of each message. By default, the stored payload is kept."`
 	PayloadFile string            `xor:"body" placeholder:"PATH" predictor:"file" help:"Read the payload from a file, or from standard input if PATH is -."`
 	ContentType string            `placeholder:"TYPE" help:"Media type of the payload."`
 	Attribute   map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Message attribute. Repeatable."`
 	GroupKey    string            `placeholder:"GROUP" help:"Group of each message."`
-	CatchUp     time.Duration     `placeholder:"DURATION" help:"How late a tick may be enqueued. Default 10m."`
-	Missed      *string           `enum:"latest,all" placeholder:"WHICH" help:"Which late ticks to enqueue: latest (default) or all."`
-	Overlap     *string           `enum:"allow,wait,skip" placeholder:"POLICY" help:"What a tick does while an earlier message is unfinished: allow (default), wait or skip."`
+	CatchUp     time.Duration     `placeholder:"DURATION" help:"How long after a missed scheduled time, as in an outage, its message may still be enqueued. Default 10m."`
+	Missed      *string           `enum:"latest,all" placeholder:"WHICH" help:"Which of the missed times within --catch-up get a message: latest (default) or all."`
+	Overlap     *string           `enum:"allow,wait,skip" placeholder:"POLICY" help:"What to do at a scheduled time if an earlier message of the schedule is unfinished: allow (default) lets both run at once, wait runs the new message afterwards, and skip does not enqueue it."`
 }
 
 // Run stores the schedule and prints it.
@@ -274,7 +274,7 @@ type schedulesPreviewCmd struct {
 	Queue string `arg:"" optional:"" predictor:"queue" help:"Queue of an existing schedule."`
 	Name  string `arg:"" optional:"" help:"Name of an existing schedule."`
 	timingFlags
-	Count int32 `placeholder:"N" help:"Number of ticks, up to 100. Default 5."`
+	Count int32 `placeholder:"N" help:"Number of times to show, up to 100. Default 5."`
 	connection
 }
 
