@@ -394,8 +394,9 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
     const queue = taskOf(c.queue, codec, message);
     switch (c.action) {
       case "get":
+        return { batch: batchOf(await queue.getBatch(key)) };
       case "accept_failures":
-        return { batch: batchOf(await queue[`${c.action}Batch`](key)) };
+        return { batch: batchOf(await queue.acceptBatchFailures(key)) };
       case "cancel": {
         const batch = await queue.cancelBatch(key);
         return { batch: batchOf(batch), skipped_queues: batch.skippedQueues };
