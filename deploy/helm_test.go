@@ -216,12 +216,14 @@ func TestHelm_UsersStorageReplacesTheCharts(t *testing.T) {
 }
 
 func TestHelm_MigrationUsesItsOwnSecret(t *testing.T) {
+	const ownMount = "volumes[0].name=vault,volumeMounts[0].name=vault,volumeMounts[0].mountPath=/etc/queuebox/storage"
 	for option, want := range map[string]string{
-		"storage=postgres://db/q":                "owner/url",
-		"storage-file=/vault/url":                "owner/url",
-		"storage-file=/etc/queuebox/storage/uri": "owner/uri",
+		"options.storage=postgres://db/q":                "owner/url",
+		"options.storage-file=/vault/url":                "owner/url",
+		"options.storage-file=/etc/queuebox/storage/uri": "owner/uri",
+		ownMount: "owner/url",
 	} {
-		p := render(t, "--set secrets.migration=owner,options."+option)["Job"].Spec.Template.Spec
+		p := render(t, "--set secrets.migration=owner,"+option)["Job"].Spec.Template.Spec
 		o := parseServe(t, p.env(t), append([]string{"serve", "--insecure"}, p.Containers[0].Args[1:]...))
 		require.Equal(t, want, p.source(o.StorageFile), option)
 	}

@@ -100,7 +100,7 @@ env:
 {{- end }}
 
 {{/*
-The mounts of .secrets and the user's mounts, which replace those at the same path.
+The mounts of .secrets and the user's mounts, which replace those at the same path, except at .keep.
 Secrets are mounted whole, because Kubernetes does not update a file that is mounted with subPath.
 */}}
 {{- define "queuebox.mounts" -}}
@@ -112,7 +112,9 @@ Secrets are mounted whole, because Kubernetes does not update a file that is mou
 {{- end }}
 {{- end }}
 {{- range .Values.volumeMounts }}
+{{- if ne .mountPath ($.keep | default "") }}
 {{- $_ := set $mounts .mountPath . }}
+{{- end }}
 {{- end }}
 {{- range $mounts }}
 - {{ toJson . }}

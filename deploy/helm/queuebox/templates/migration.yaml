@@ -34,6 +34,7 @@ spec:
             {{- if and .Values.secrets.migration $elsewhere }}
             - --storage-file=/etc/queuebox/storage/url
             {{- end }}
-          volumeMounts: {{- include "queuebox.mounts" (dict "Values" .Values "secrets" $secrets) | trim | nindent 12 }}
+          {{- $keep := and .Values.secrets.migration "/etc/queuebox/storage" }}
+          volumeMounts: {{- include "queuebox.mounts" (dict "Values" .Values "secrets" $secrets "keep" $keep) | trim | nindent 12 }}
       volumes: {{- include "queuebox.volumes" (dict "Values" .Values "secrets" $secrets) | trim | nindent 8 }}
 {{- end }}
