@@ -5,7 +5,7 @@ type Commands struct {
 	Queues     queuesCmd     `cmd:"" group:"Administration" help:"Queues: list, get, create, update, pause, resume, delete, stats."`
 	Messages   messagesCmd   `cmd:"" group:"Administration" help:"Messages: list, count, errors, get, wait, revoke, and the commands that change them."`
 	Groups     groupsCmd     `cmd:"" group:"Administration" help:"Groups: list, pause, resume."`
-	Batch      batchCmd      `cmd:"" group:"Administration" help:"Batches: get, release, cancel."`
+	Batch      batchCmd      `cmd:"" group:"Administration" help:"Batches: get, accept-failures, cancel."`
 	Refused    refusedCmd    `cmd:"" group:"Administration" help:"Refused messages from client transactions: list, retry, discard."`
 	Workers    workersCmd    `cmd:"" group:"Administration" help:"Workers: list."`
 	Schedules  schedulesCmd  `cmd:"" group:"Administration" help:"Schedules: list, get, put, delete, pause, resume, run, preview."`

@@ -24,7 +24,7 @@ type enqueueCmd struct {
 	BatchQueue     string            `condition:"" placeholder:"QUEUE" predictor:"queue" help:"Queue that the batch of --batch-key belongs to, which is the queue of its callback (the message enqueued with --after-batch). Defaults to the message's queue."`
 	AfterBatch     string            `condition:"" placeholder:"BATCH" help:"Deliver the message once this batch has no unfinished member."`
 	RequireSuccess bool              `help:"With --after-batch, do not deliver the message while the batch has a dead or cancelled member."`
-	ReplacePending bool              `help:"Cancel the older pending messages that have the same --ordering-key, so that this message replaces them. A running message is not replaced."`
+	ReplacePending bool              `help:"Cancel the older pending messages that have the same --ordering-key, so that this message replaces them. It also replaces dead ones that were enqueued with this flag. A running message is not interrupted."`
 	MaxDelay       time.Duration     `placeholder:"DURATION" help:"With --replace-pending, limit how long repeated replacements can postpone delivery. The message is ready at most this long after the first of the replaced messages was enqueued."`
 	Priority       int32             `placeholder:"N" help:"Priority. Larger values are delivered first."`
 	Delay          time.Duration     `xor:"when" placeholder:"DURATION" help:"Delay before the message can be claimed."`

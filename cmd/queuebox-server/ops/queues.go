@@ -153,7 +153,7 @@ func (c *queuesCreateCmd) Run(e *Env) error {
 
 type queuesUpdateCmd struct {
 	Queue string   `arg:"" predictor:"queue" help:"Queue name."`
-	Etag  string   `condition:"" placeholder:"ETAG" help:"Update only if the queue has not changed since 'queues get' showed this etag."`
+	Etag  string   `condition:"" placeholder:"ETAG" help:"Update only if the queue's settings have not changed since 'queues get' showed this etag."`
 	Reset []string `placeholder:"SETTING" help:"Remove the value that an operator gave to a setting, such as max-attempts. The setting returns to the value that application code declared, or else to the default. Repeatable."`
 	settingsFlags
 	connection
@@ -234,7 +234,7 @@ func (c *queuesResumeCmd) Run(e *Env) error {
 type queuesDeleteCmd struct {
 	Queue string `arg:"" predictor:"queue" help:"Queue name."`
 	Force bool   `help:"Delete the queue even if it has unfinished or dead messages."`
-	Etag  string `condition:"" placeholder:"ETAG" help:"Delete only if the queue has not changed since 'queues get' showed this etag."`
+	Etag  string `condition:"" placeholder:"ETAG" help:"Delete only if the queue's settings have not changed since 'queues get' showed this etag."`
 	Yes   bool   `short:"y" help:"Skip the confirmation prompt."`
 	connection
 }

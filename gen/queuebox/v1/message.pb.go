@@ -103,8 +103,8 @@ const (
 	// Pending until available_time, after at least one attempt.
 	MessageStatus_MESSAGE_STATUS_RETRYING MessageStatus = 3
 	// Pending, and waiting for an earlier message with the same ordering key or for the batch named
-	// by after_batch. A message whose available_time has passed is also blocked while its group is at
-	// a limit.
+	// by after_batch. A message whose available_time has passed is also blocked while its group's
+	// limits, or a pause of the group, hold it back.
 	MessageStatus_MESSAGE_STATUS_BLOCKED MessageStatus = 4
 	// Processing, with an active lease.
 	MessageStatus_MESSAGE_STATUS_RUNNING MessageStatus = 5
@@ -538,8 +538,8 @@ type Message struct {
 	FinishTime *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=finish_time,json=finishTime,proto3" json:"finish_time,omitempty"`
 	// The last 10 failed attempts, oldest first. Only GetMessage sets this field.
 	FailedAttempts []*FailedAttempt `protobuf:"bytes,24,rep,name=failed_attempts,json=failedAttempts,proto3" json:"failed_attempts,omitempty"`
-	// True if the message waits for an earlier message with the same ordering key, for its group to
-	// fall below a limit, or for the batch named by after_batch.
+	// True if the message waits for an earlier message with the same ordering key or for the batch
+	// named by after_batch, or is held back by its group's limits or a pause of the group.
 	Blocked bool `protobuf:"varint,25,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	// Key-value pairs from EnqueueRequest.metadata, such as the W3C trace context.
 	Metadata map[string]string `protobuf:"bytes,27,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`

@@ -65,14 +65,17 @@ type EnqueueRequest struct {
 	// max_claims_per_second_per_group apply to each group separately, so that one group's backlog
 	// does not hold up the others.
 	GroupKey string `protobuf:"bytes,16,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
-	// If true, the server cancels the older pending messages that have the same ordering_key. A
-	// running message is not interrupted. Together with delay_ms, this debounces the key: only the
-	// last of a quick series of messages runs. Requires ordering_key, and cannot be combined with
-	// batch_key.
+	// If true, the server cancels the older pending messages that have the same ordering_key.
+	// Together with delay_ms, this debounces the key: only the last of a quick series of messages
+	// runs. Requires ordering_key, and cannot be combined with batch_key.
+	//
+	// A running message is not interrupted. An older message that also had replace_pending is
+	// cancelled if it is dead or refused, or as soon as its running attempt ends without completing
+	// it.
 	ReplacePending bool `protobuf:"varint,19,opt,name=replace_pending,json=replacePending,proto3" json:"replace_pending,omitempty"`
-	// Limits how long a series of replace_pending messages can postpone the work. The message becomes
-	// claimable at most this many milliseconds after the first of the series was enqueued. 0 means no
-	// limit; any other value must be at least delay_ms.
+	// Limits how long a series of replace_pending messages can postpone the work. The message's delay
+	// ends at most this many milliseconds after the first of the series was enqueued. A delivery ends
+	// the series. 0 means no limit; any other value must be at least delay_ms.
 	MaxDelayMs int64 `protobuf:"varint,20,opt,name=max_delay_ms,json=maxDelayMs,proto3" json:"max_delay_ms,omitempty"`
 	// Optional batch of which the message is a member, at most 255 bytes. The first member creates the
 	// batch. Fails with BATCH_CLOSED once the batch has released a callback or was cancelled.

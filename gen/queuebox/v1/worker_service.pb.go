@@ -1366,7 +1366,7 @@ type ReleaseRequest struct {
 	// Delay before the message becomes claimable again, in milliseconds. With 0, the message keeps
 	// its place in the queue, so the next claim is likely to return it. To let other messages go
 	// first, pass at least 1. If the message has a group_key, or if unhandled_error is set, it always
-	// goes behind the waiting messages.
+	// goes behind the waiting messages of its priority.
 	DelayMs int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
 	// Why this worker cannot handle the message, for example because it has no handler for the task.
 	// The server stores the text in last_error, with the reason code "unhandled", and chooses the

@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// releasePageSize limits how many leases one storage call ends.
-const releasePageSize = 500
+// expirePageSize limits how many leases one storage call ends.
+const expirePageSize = 500
 
 // endLeases ends the leases that the stream still holds, as ExpireOnClose requires (T3). If that
 // fails, the leases expire at their normal time.
@@ -23,7 +23,7 @@ func (s *session) endLeases(ctx context.Context) {
 	}
 	var pages [][]lease.Held
 	for _, held := range byQueue {
-		pages = slices.AppendSeq(pages, slices.Chunk(held, releasePageSize))
+		pages = slices.AppendSeq(pages, slices.Chunk(held, expirePageSize))
 	}
 
 	for _, page := range pages {
