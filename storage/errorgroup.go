@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// maxErrorLineRunes limits how much of an error decides its [ErrorGroup].
+// maxErrorLineRunes limits how much of an error, and of its cause, decides its [ErrorGroup].
 const maxErrorLineRunes = 200
 
 // ErrorGroup identifies the dead letters that died of the same cause. Every dead letter belongs to
@@ -20,7 +20,7 @@ type ErrorGroup struct {
 	Reason DeadReason
 	// Code is the reason code. An empty Code stands for the messages that have none.
 	Code string
-	// Pattern is the [ErrorPattern] of the messages' [Message.ErrorLine].
+	// Pattern is the messages' [Message.ErrorLine], with the [ErrorPattern] of each part.
 	Pattern string
 }
 
@@ -32,7 +32,10 @@ func (g ErrorGroup) ID() string {
 
 // ErrorGroup returns the group of a dead letter.
 func (m *Message) ErrorGroup() ErrorGroup {
-	return ErrorGroup{Task: m.Task(), Reason: m.DeadReason, Code: m.ReasonCode, Pattern: ErrorPattern(m.ErrorLine())}
+	// Shortening comes last, so that the length of a value does not affect the pattern.
+	first, cause := SplitError(m.LastError)
+	pattern := joinError(ErrorPattern(first), ErrorPattern(cause), maxErrorLineRunes)
+	return ErrorGroup{Task: m.Task(), Reason: m.DeadReason, Code: m.ReasonCode, Pattern: pattern}
 }
 
 // ErrorGroupID returns the [ErrorGroup.ID] of a dead letter, and "" for any other message.
@@ -43,14 +46,14 @@ func (m *Message) ErrorGroupID() string {
 	return m.ErrorGroup().ID()
 }
 
-// ErrorLine returns the first line of the last error, truncated to 200 characters.
-func (m *Message) ErrorLine() string {
-	line, _, _ := strings.Cut(m.LastError, "\n")
-	if runes := []rune(line); len(runes) > maxErrorLineRunes {
-		return string(runes[:maxErrorLineRunes]) + "…"
-	}
-	return line
-}
+// ErrorLine returns the [ShortError] of the last error, with up to 200 characters of each part.
+func (m *Message) ErrorLine() string { return ShortError(m.LastError, maxErrorLineRunes) }
+
+// quotedMessage matches a quotation that follows an error code and ends the line, as in
+// (1054, "Unknown column 'x'") or Code: `42703`. Message: `no such column`. It is no value, but the
+// only text that says what failed.
+var quotedMessage = regexp.MustCompile(
+	`(\((?:\d{4,5}|'[\dA-Z]{5}'), |(?i:code\W.{1,12}message): )b?["'\x60](\S+ .*?)["'\x60]?(\)?)$`)
 
 // variableText matches the parts of an error that usually differ between messages. Its first
 // alternative captures an HTTP status such as "status 503", which ErrorPattern keeps because it
@@ -61,8 +64,9 @@ var variableText = regexp.MustCompile(strings.Join([]string{
 	`\B'(?:[^']|'\b)*'?`, // an apostrophe neither begins nor ends a quotation
 	"`[^`]*`?",
 	`“[^”]*”?`,
-	`\w+://\S*[^\s:,;.)]`,           // a URL
-	`=\([^)]*\)?|=[^\s,;"']+`,       // the value of a field
+	`\w+://\S*[^\s:,;.)]`,     // a URL
+	`=\([^)]*\)?|=[^\s,;"']+`, // the value of a field
+	`\bvalue is \([^)]*\)?`,
 	`[\pL\pN_.+%'-]*@[\pL\pN_.@-]*`, // an address
 	`[\pL\pN_.-]*\pN[\pL\pN_.-]*`,   // a word with a digit
 }, "|"))
@@ -70,6 +74,10 @@ var variableText = regexp.MustCompile(strings.Join([]string{
 // ErrorPattern returns one line of an error with "…" in place of the parts that usually differ
 // between messages.
 func ErrorPattern(line string) string {
+	if m := quotedMessage.FindStringSubmatch(line); m != nil {
+		line = strings.TrimSuffix(line, m[0]) + m[1] + strings.ReplaceAll(m[2], `\'`, "'") + m[3]
+	}
+
 	return variableText.ReplaceAllStringFunc(line, func(s string) string {
 		return cmp.Or(variableText.FindStringSubmatch(s)[1], "…")
 	})

@@ -1,6 +1,12 @@
 package storage
 
-import "testing"
+import (
+	"encoding/json"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+)
 
 func TestErrorgroup_ErrorPatternOmitsValues(t *testing.T) {
 	for line, want := range map[string]string{
@@ -14,9 +20,90 @@ func TestErrorgroup_ErrorPatternOmitsValues(t *testing.T) {
 		"user=ada, code = Unavailable":              "user…, code = Unavailable",
 		"Key (name)=(Ada King) already exists":      "Key (name)… already exists",
 		"no account müller٣":                        "no account …",
+		`E: (1062, 'Duplicate entry \'a"b\' here')`: "E: (…, Duplicate entry … here)",
+		`E: ('23000', b"Violation of key 'PK'")`:    "E: (…, Violation of key …)",
+		"The duplicate key value is (Ada).":         "The duplicate key ….",
+		`no row (17, 'Ada King')`:                   "no row (…, …)",
+		`invalid message: "hello Ada"`:              "invalid message: …",
 	} {
 		if got := ErrorPattern(line); got != want {
 			t.Errorf("ErrorPattern(%q) = %q, want %q", line, got, want)
+		}
+	}
+}
+
+// The file has the texts that each SDK made of real failures to insert a row. Texts with the same
+// library and cause differ at most in the row's values.
+func TestErrorgroup_GroupsFollowTheCauseOfRecordedErrors(t *testing.T) {
+	var recorded []struct{ Library, Cause, Text string }
+	data, err := os.ReadFile("testdata/database_errors.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := json.Unmarshal(data, &recorded); err != nil || len(recorded) == 0 {
+		t.Fatalf("read %d errors: %v", len(recorded), err)
+	}
+
+	named := map[string]*regexp.Regexp{
+		"duplicate": regexp.MustCompile(`(?i)duplicate|unique`),
+		"column":    regexp.MustCompile(`(?i)column`),
+		"outage":    regexp.MustCompile(`(?i)refused|can't reach|connection failed`),
+	}
+	for i, a := range recorded {
+		m := Message{LastError: a.Text}
+		for _, line := range []string{m.ErrorGroup().Pattern, m.ErrorLine(), ShortError(a.Text, 60)} {
+			if !named[a.Cause].MatchString(line) || strings.Contains(line, "\n") {
+				t.Errorf("%s: %q does not name the cause %s on one line", a.Library, line, a.Cause)
+			}
+		}
+
+		for _, b := range recorded[:i] {
+			other := Message{LastError: b.Text}
+			if a.Library == b.Library && (m.ErrorGroup() == other.ErrorGroup()) != (a.Cause == b.Cause) {
+				t.Errorf("%s: %s has the pattern %q, and %s has %q",
+					a.Library, a.Cause, m.ErrorGroup().Pattern, b.Cause, other.ErrorGroup().Pattern)
+			}
+		}
+	}
+}
+
+func TestErrorgroup_LengthOfAValueDoesNotMatter(t *testing.T) {
+	group := func(value string) ErrorGroup {
+		m := Message{LastError: "save: user '" + value + "' exists\ncaused by: Conflict: user '" + value + "' exists"}
+		return m.ErrorGroup()
+	}
+	if short, long := group("Ada"), group(strings.Repeat("Ada ", 100)); short != long {
+		t.Errorf("the patterns %q and %q differ", short.Pattern, long.Pattern)
+	}
+}
+
+// Some libraries, such as Knex, put the whole query before the cause on one line.
+func TestErrorgroup_CauseAfterALongQueryDecidesTheGroup(t *testing.T) {
+	query := "Error: insert into users (" + strings.Repeat("name, ", 100) + "id) - "
+	duplicate := Message{LastError: query + "Duplicate entry 'a' for key 'b'"}
+	column := Message{LastError: query + "Unknown column 'a' in 'b'"}
+	if duplicate.ErrorGroup() == column.ErrorGroup() {
+		t.Errorf("both have the pattern %q", column.ErrorGroup().Pattern)
+	}
+}
+
+func TestErrorgroup_ShortError(t *testing.T) {
+	for text, want := range map[string]string{
+		"":                                  "",
+		"timeout\n  at main":                "timeout",
+		"\ntimeout\n  at main":              "timeout",
+		"E: no; SQL:\ninsert":               "E: no; SQL:",
+		"body:\n{\n  a\n}":                  "body:",
+		"start, long query, cause":          "start, long…uery, cause",
+		"failed:":                           "failed:",
+		"a\ncaused by: b\ncaused by: c\nd":  "a; caused by: c",
+		"Traceback:\n  File\nKeyError: 7\n": "Traceback; caused by: KeyError: 7",
+		"get: no row\ncaused by: E: no row": "get: no row",
+		"order 7\ncaused by: KeyError: 7":   "order 7; caused by: KeyError: 7",
+		"éééééééééééé\ncaused by: üüüüüüüüüüüü": "ééééééééééé…; caused by: üüüüüüüüüüü…",
+	} {
+		if got := ShortError(text, 11); got != want {
+			t.Errorf("ShortError(%q) = %q, want %q", text, got, want)
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/duration"
+	"github.com/queuebox/queuebox/storage"
 )
 
 type messagesListCmd struct {
@@ -114,8 +115,16 @@ func (c *messagesListCmd) show(s *session, t *table, page []*queueboxv1.Message,
 	return write(s.Stdout, text.Bytes())
 }
 
-// textRunes is the width of the columns ERROR and PAYLOAD. 'messages get' prints the full text.
+// textRunes is the width of the columns ERROR and PAYLOAD. An error's cause gets as much again.
+// 'messages get' prints the full text.
 const textRunes = 60
+
+func formatErrorCell(text string) string {
+	if utf8.RuneCountInString(text) <= textRunes {
+		return text
+	}
+	return storage.ShortError(text, textRunes-1)
+}
 
 func newMessageTable(w io.Writer) *table {
 	return newTable(w, "ID", "STATUS", "TASK", "ATTEMPT", "AGE", "NEXT", "KEY", "WORKER", "REASON", "ERROR", "PAYLOAD")
@@ -125,7 +134,7 @@ func messageRow(m *queueboxv1.Message, now time.Time) []string {
 	return []string{
 		m.GetMessageId(), statusName(m.GetStatus()), m.GetTask(), attempts(m), duration.Format(max(0, now.Sub(m.GetCreateTime().AsTime()))),
 		formatNext(m, now), m.GetOrderingKey(), m.GetWorkerId(), formatReason(m.GetDeadReason(), m.GetReasonCode()),
-		truncate(m.GetLastError(), textRunes), formatPreview(m),
+		formatErrorCell(m.GetLastError()), formatPreview(m),
 	}
 }
 

@@ -308,3 +308,8 @@ func TestMessages_FindByKeyOrAttribute(t *testing.T) {
 		requireFailure(t, b.run("messages", "get", queue, "--idempotency-key=order-17").err, "MESSAGE_NOT_FOUND")
 	}
 }
+
+func TestMessages_ErrorColumnNamesTheCause(t *testing.T) {
+	text := "Failed query: " + strings.Repeat("select ", 40) + "\ncaused by: Error: connection refused"
+	require.Regexp(t, `^Failed query: .*…; caused by: Error: connection refused$`, formatErrorCell(text))
+}

@@ -45,7 +45,7 @@ type ErrorGroup struct {
 
 	Count int64
 	// LatestID identifies the message that died last. Latest is when it died, and LatestError is the
-	// first line of its error.
+	// [storage.Message.ErrorLine] of its error.
 	LatestID    string
 	Latest      time.Time
 	LatestError string

@@ -26,6 +26,7 @@ func templateFuncs() template.FuncMap {
 	return template.FuncMap{
 		"age":          age,
 		"clip":         clip,
+		"shortError":   shortError,
 		"countText":    countText,
 		"filterFields": filterFields,
 		"inOut":        inOut,
@@ -154,6 +155,9 @@ func clip(s string) string {
 	}
 	return s
 }
+
+// shortError returns one line that names an error and its cause.
+func shortError(text string) string { return storage.ShortError(text, 120) }
 
 // reasonLabel returns the display text for the reason why a message was dead-lettered, or "" if r
 // is invalid.

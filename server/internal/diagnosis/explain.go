@@ -122,7 +122,7 @@ func blockers(x *messageFacts) []string {
 	case live:
 		add("leased by %q until %s", m.WorkerID, api.FormatTime(m.LeaseEnd))
 	case m.State == storage.StatePending && m.ReadyTime.After(x.Now) && unhandled:
-		add("unhandled since %s, delayed until %s: %s", api.FormatTime(since), api.FormatTime(m.ReadyTime), quoteText(cause, 120))
+		add("unhandled since %s, delayed until %s: %s", api.FormatTime(since), api.FormatTime(m.ReadyTime), quoteText(shortError(cause), maxQuoted))
 	case m.State == storage.StatePending && m.ReadyTime.After(x.Now) && m.Attempt > 0:
 		add("waiting for a retry until %s", api.FormatTime(m.ReadyTime))
 	case m.State == storage.StatePending && m.ReadyTime.After(x.Now):

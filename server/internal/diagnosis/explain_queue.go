@@ -203,7 +203,9 @@ func (dg *Diagnoser) findHealth(ctx context.Context, d *diagnosis) error {
 
 	if n := len(m.FailedAttempts) - 1; n >= 0 && !m.FailedAttempts[n].EndTime.Before(m.ClaimTime) { // not released since
 		d.retrying = d.since(m.FailedAttempts[0].EndTime) >= sustained
-		d.retryError = m.FailedAttempts[n].Error
+		if m.FailedAttempts[n].Error != "" {
+			d.retryError = shortError(m.LastError) // the attempt's copy may end before the cause
+		}
 		if d.retrying && n == 0 { // one failed attempt of one message is not a failure rate
 			st, countErr := dg.catalog.Counts.Recount(ctx, d.queue)
 			d.retrying = countErr != nil || st.Retrying > 1

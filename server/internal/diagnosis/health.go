@@ -215,7 +215,7 @@ func (d *diagnosis) explainGrowth() {
 // naming returns a sentence that quotes the first of names that is set, or "" if none is.
 func naming(lead string, names ...string) string {
 	if name := cmp.Or(names...); name != "" {
-		return fmt.Sprintf(" %s %s.", lead, quoteText(name, 120))
+		return fmt.Sprintf(" %s %s.", lead, quoteText(name, maxQuoted))
 	}
 	return ""
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+
+	"github.com/queuebox/queuebox/storage"
 )
 
 // quoteText quotes at most limit characters of an error text for a finding. It escapes control
@@ -19,3 +21,8 @@ func quoteText(text string, limit int) string {
 	inner := quoted[1 : len(quoted)-1]
 	return "“" + strings.NewReplacer(`\"`, `"`, `\\`, `\`).Replace(inner) + "”"
 }
+
+// maxQuoted fits a name, and an error's pattern or short form together with its cause.
+const maxQuoted = 420
+
+func shortError(text string) string { return storage.ShortError(text, 120) }

@@ -67,6 +67,6 @@ func (d *diagnosis) describeUnhandled(m *storage.Message) {
 		Problem:     true,
 		MessageID:   id,
 		Command:     d.command("messages list --state=pending --reason-code=" + api.CodeUnhandled),
-		Description: fmt.Sprintf("%s. Message %s has been unhandled for %v.%s %s", what, id, d.since(since), naming("The error is", text), advice),
+		Description: fmt.Sprintf("%s. Message %s has been unhandled for %v.%s %s", what, id, d.since(since), naming("The error is", shortError(text)), advice),
 	}
 }

@@ -28,7 +28,10 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	t.Helper()
-	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
+	// One Flush can make hundreds of commits under one timeout, so they must not wait for the drive.
+	store, err := sqlite.Open(t.Context(), sqlite.Config{
+		Path: filepath.Join(t.TempDir(), "q.db"), Synchronous: "OFF", AllowUnsafeDurability: true,
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
 	return &world{t: t, store: faults.Wrap(store), now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)}
@@ -243,6 +246,11 @@ func TestHistory_ErrorsAreShortAndValid(t *testing.T) {
 		got := Failure(text).Errors.Top()
 		require.True(t, got != "" && len(got) <= maxErrorBytes && utf8.ValidString(got) && !strings.Contains(got, "\n"), "%q", got)
 	}
+}
+
+func TestHistory_LongErrorKeepsItsCause(t *testing.T) {
+	text := "Failed query: " + strings.Repeat("select ", 40) + "\ncaused by: Error: connection refused"
+	require.Equal(t, "Error: connection refused", Failure(text).Errors.Top())
 }
 
 // busy returns the largest point of a queue that handles 100 messages a second.

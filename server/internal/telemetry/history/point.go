@@ -14,6 +14,9 @@ import (
 const (
 	// maxErrorBytes and maxWorkerBytes limit the texts in a Point.
 	maxErrorBytes, maxWorkerBytes = 120, 64
+	// errorEndRunes is how much remains of each end of a long error. Twice that leaves room in
+	// maxErrorBytes for a few ellipses, of three bytes each.
+	errorEndRunes = 52
 	// tallySize is the number of texts that a Tally has in memory. Records keep only the first.
 	tallySize = 8
 )
@@ -49,10 +52,15 @@ type Point struct {
 }
 
 // Failure returns the Point of one failed attempt. The history outlives the message, so it keeps
-// only the start of the error's [storage.ErrorPattern].
+// only the error's pattern. Of a long one, it keeps the part that names the cause.
 func Failure(text string) Point {
-	m := storage.Message{LastError: strings.TrimSpace(text)}
-	return Point{Failed: 1, Errors: tallyOf(storage.ErrorPattern(m.ErrorLine()), maxErrorBytes)}
+	m := storage.Message{LastError: text}
+	pattern := m.ErrorGroup().Pattern
+	if len(pattern) > maxErrorBytes {
+		first, cause := storage.SplitError(text)
+		pattern = storage.ShortError(storage.ErrorPattern(cmp.Or(cause, first)), errorEndRunes)
+	}
+	return Point{Failed: 1, Errors: tallyOf(pattern, maxErrorBytes)}
 }
 
 // LostBy returns a Point that names the worker of one expired lease, but does not count the lease.
