@@ -43,6 +43,7 @@ func badImports() (cases []badInput) {
 		m.MaxAttempts = 3
 	})
 	add("max_attempts", func(m *message) { m.MaxAttempts = -1 })
+	add("payload", func(m *message) { m.PayloadBytes = 5 })
 	add("progress", func(m *message) { m.Progress = strings.Repeat("p", 257) })
 	add("after_batch", func(m *message) { m.AfterBatch = "b" })
 	add("failed_attempts[0].outcome", func(m *message) { m.FailedAttempts = []*queueboxv1.FailedAttempt{{}} })

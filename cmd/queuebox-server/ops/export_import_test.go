@@ -58,6 +58,22 @@ func TestExportImport_ImportStopsAtABadLineAndContinues(t *testing.T) {
 	require.Equal(t, "4 messages were imported into queue jobs; 506 were already present\n", got.stdout)
 }
 
+func TestExportImport_ListingIsRefused(t *testing.T) {
+	b := serve(t)
+	b.ok("enqueue", "old", "--payload=hello", "--idempotency-key=a")
+
+	got := b.importLines(b.ok("messages", "list", "old", "--all", "-o", "json"))
+	requireFailure(t, got.err, "import: line 1: ")
+	require.ErrorContains(t, got.err, "'queuebox-server export'")
+
+	// The refused message did not take its key, and a payload may differ in size from the original.
+	edited := strings.Replace(b.ok("export", "old"), "aGVsbG8=", "aGk=", 1)
+	require.Contains(t, edited, "aGk=")
+	got = b.importLines(edited)
+	require.NoError(t, got.err)
+	require.Contains(t, got.stdout, "1 message was imported")
+}
+
 func TestExportImport_ImportContinuesOnceAFullQueueHasRoom(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--max-messages=6")

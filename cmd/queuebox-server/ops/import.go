@@ -32,7 +32,9 @@ type importCmd struct {
 }
 
 func (*importCmd) Help() string {
-	return "The command needs the admin role. It skips the messages that the queue already has."
+	return "The command needs the admin role. It skips the messages that the queue already has. " +
+		"Import only what 'export' wrote. The output of 'messages list' lacks payloads by default, and its order " +
+		"would reverse the messages, even those of one ordering key."
 }
 
 // Run imports the lines in order, up to the first that fails. It skips the callbacks that may still

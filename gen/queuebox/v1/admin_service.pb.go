@@ -3170,8 +3170,8 @@ type ErrorGroup struct {
 	DeadReason DeadReason `protobuf:"varint,3,opt,name=dead_reason,json=deadReason,proto3,enum=queuebox.v1.DeadReason" json:"dead_reason,omitempty"`
 	// Reason code that the workers passed to Retry or DeadLetter, if any.
 	ReasonCode string `protobuf:"bytes,4,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
-	// The first line of the last error, with "…" in place of quoted values and of words that contain
-	// a digit or "@".
+	// The last error in the form of latest_error, with "…" in place of quoted values and of words
+	// that contain a digit or "@".
 	Pattern string `protobuf:"bytes,5,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	// Number of messages.
 	MessageCount int64 `protobuf:"varint,6,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
@@ -3179,7 +3179,10 @@ type ErrorGroup struct {
 	LatestMessageId string `protobuf:"bytes,7,opt,name=latest_message_id,json=latestMessageId,proto3" json:"latest_message_id,omitempty"`
 	// When that message died.
 	LatestFinishTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=latest_finish_time,json=latestFinishTime,proto3" json:"latest_finish_time,omitempty"`
-	// The first line of that message's last error.
+	// That message's last error on one line: its first line, and then its cause unless the first line
+	// shows that. A long line is shortened to about 400 characters. The cause is the last line that
+	// starts with "caused by: ". If that line, or else the first, only introduces a longer text, as
+	// "Traceback:" does, the cause is the last line of that text that is not indented.
 	LatestError   string `protobuf:"bytes,9,opt,name=latest_error,json=latestError,proto3" json:"latest_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

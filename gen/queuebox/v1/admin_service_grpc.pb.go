@@ -150,7 +150,8 @@ type AdminServiceClient interface {
 	// ExportMessages returns matching messages with their content, as a run. It changes nothing.
 	ExportMessages(ctx context.Context, in *ExportMessagesRequest, opts ...grpc.CallOption) (*ExportMessagesResponse, error)
 	// ImportMessages adds exported messages to a queue in one transaction, in order and in their
-	// states. It skips those that the queue already has, so it is safe to repeat.
+	// states. It skips those that the queue already has, so it is safe to repeat. It refuses a
+	// message that has a positive payload_bytes but no payload, as in a response of ListMessages.
 	ImportMessages(ctx context.Context, in *ImportMessagesRequest, opts ...grpc.CallOption) (*ImportMessagesResponse, error)
 	// ListRefusedMessages returns a page of the messages that applications committed in their own
 	// transactions and that the server could not add to a queue.
@@ -672,7 +673,8 @@ type AdminServiceServer interface {
 	// ExportMessages returns matching messages with their content, as a run. It changes nothing.
 	ExportMessages(context.Context, *ExportMessagesRequest) (*ExportMessagesResponse, error)
 	// ImportMessages adds exported messages to a queue in one transaction, in order and in their
-	// states. It skips those that the queue already has, so it is safe to repeat.
+	// states. It skips those that the queue already has, so it is safe to repeat. It refuses a
+	// message that has a positive payload_bytes but no payload, as in a response of ListMessages.
 	ImportMessages(context.Context, *ImportMessagesRequest) (*ImportMessagesResponse, error)
 	// ListRefusedMessages returns a page of the messages that applications committed in their own
 	// transactions and that the server could not add to a queue.

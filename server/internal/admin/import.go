@@ -32,6 +32,8 @@ type ImportItem struct {
 	// Member and Callback report that the message was a member or a callback of a batch, which its copy
 	// is not.
 	Member, Callback bool
+	// PayloadOmitted reports that the original has a payload which the item lacks.
+	PayloadOmitted bool
 	// source is set if the idempotency key and the content may not identify the original.
 	source storage.Ref
 }
@@ -95,6 +97,9 @@ func (a *Admin) validateImport(ctx context.Context, queue string, items []Import
 		m.Queue = queue
 		m.deriveKey(&v)
 		v.Message(&m.NewMessage, a.cfg.MaxPayloadBytes)
+		if m.PayloadOmitted {
+			v.Invalid("payload", "was left out, as in a listing; import the output of 'queuebox-server export' (ExportMessages) instead")
+		}
 		v.Payload("result", m.Result, a.cfg.MaxPayloadBytes)
 		m.checkState(&v)
 		m.checkAttempts(&v)

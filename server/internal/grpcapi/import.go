@@ -60,7 +60,14 @@ func fromExported(w *queueboxv1.Message) admin.ImportItem {
 		m.BlocksKey = false
 	}
 
-	return admin.ImportItem{Imported: m, MessageID: w.GetMessageId(), Member: w.GetBatchKey() != "", Callback: !mayRun}
+	return admin.ImportItem{
+		Imported:  m,
+		MessageID: w.GetMessageId(),
+		Member:    w.GetBatchKey() != "",
+		Callback:  !mayRun,
+		// The sizes need not agree, so that an edited payload can be imported.
+		PayloadOmitted: len(w.GetPayload()) == 0 && w.GetPayloadBytes() > 0,
+	}
 }
 
 func fromFailedAttempt(a *queueboxv1.FailedAttempt) storage.FailedAttempt {

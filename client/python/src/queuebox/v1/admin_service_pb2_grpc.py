@@ -449,7 +449,8 @@ class AdminServiceServicer(object):
 
     def ImportMessages(self, request, context):
         """ImportMessages adds exported messages to a queue in one transaction, in order and in their
-        states. It skips those that the queue already has, so it is safe to repeat.
+        states. It skips those that the queue already has, so it is safe to repeat. It refuses a
+        message that has a positive payload_bytes but no payload, as in a response of ListMessages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
