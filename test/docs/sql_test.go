@@ -56,10 +56,28 @@ func TestTriggerGuide(t *testing.T) {
 				require.Len(t, out.GetMessages(), 1)
 				m := out.GetMessages()[0]
 				require.JSONEq(t, fmt.Sprintf(`{"id": 7, "balance": %d}`, balance), string(m.GetMessage().GetPayload()))
+				require.Equal(t, "application/json", m.GetMessage().GetContentType())
 				require.Equal(t, "7", m.GetMessage().GetOrderingKey())
 				_, err = c.Complete(t.Context(), &queueboxv1.CompleteRequest{Queue: "balances", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 				require.NoError(t, err)
 			}
+		})
+	}
+}
+
+func TestSQLReference_JSONHasAContentType(t *testing.T) {
+	for _, engine := range []string{e2e.EngineMySQL, e2e.EngineSQLite} {
+		t.Run(engine, func(t *testing.T) {
+			db := e2e.EngineNamed(engine).NewDatabase(t)
+			c := db.Start(t).Client(t)
+			enqueue, _, _ := strings.Cut(snippets(t, "docs/reference/sql.md", engine), ";")
+			_, err := db.Open(t).ExecContext(t.Context(), enqueue)
+			require.NoError(t, err, enqueue)
+
+			out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: "orders", WaitMs: 20_000})
+			require.NoError(t, err)
+			require.Len(t, out.GetMessages(), 1)
+			require.Equal(t, "application/json", out.GetMessages()[0].GetMessage().GetContentType())
 		})
 	}
 }
