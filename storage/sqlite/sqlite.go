@@ -185,6 +185,13 @@ func (c Config) withDefaults() (Config, error) {
 	return c, nil
 }
 
+// On macOS, only F_FULLFSYNC flushes the drive's cache. Other systems ignore the setting.
+const defaultFullFsync = "ON"
+
+// fullFsync is a variable only so that scripts/quick-test can turn it off with the linker. Tests
+// kill processes but never the machine, and each such flush can take 20 ms.
+var fullFsync = defaultFullFsync
+
 // dsn returns the connection string.
 func (c Config) dsn(readOnly bool) string {
 	v := c.volume()
@@ -192,10 +199,8 @@ func (c Config) dsn(readOnly bool) string {
 		"busy_timeout(" + strconv.FormatInt(c.BusyTimeout.Milliseconds(), 10) + ")",
 		"journal_mode(WAL)",
 		"synchronous(" + c.Synchronous + ")",
-		// On macOS, plain fsync does not flush the drive cache. Other systems ignore these two
-		// settings.
-		"fullfsync(ON)",
-		"checkpoint_fullfsync(ON)",
+		"fullfsync(" + fullFsync + ")",
+		"checkpoint_fullfsync(" + fullFsync + ")",
 		"temp_store(MEMORY)",
 		fmt.Sprintf("wal_autocheckpoint(%d)", v.walLimit()/4096), // in pages
 		fmt.Sprintf("journal_size_limit(%d)", 4*v.walLimit()),

@@ -87,6 +87,10 @@ func TestClock_IsExactToTheMillisecond(t *testing.T) {
 //
 // Rules: D9
 func TestWrite_FullFsyncIsEnabled(t *testing.T) {
+	linked := fullFsync
+	fullFsync = defaultFullFsync
+	t.Cleanup(func() { fullFsync = linked })
+
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	for _, readOnly := range []bool{false, true} {
 		for _, pragma := range []string{"fullfsync", "checkpoint_fullfsync"} {
