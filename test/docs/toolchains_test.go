@@ -34,7 +34,7 @@ func TestInstallSDK_ChecksTheToolchainsVersions(t *testing.T) {
 	} {
 		bin := t.TempDir()
 		for name, script := range tc.programs {
-			require.NoError(t, os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700)) //nolint:gosec // it must be executable
+			require.NoError(t, os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700))
 		}
 
 		check := exec.CommandContext(t.Context(), filepath.Join(root, "scripts/install-sdk"), tc.lang)
