@@ -64,9 +64,9 @@ var variableText = regexp.MustCompile(strings.Join([]string{
 	`\B'(?:[^']|'\b)*'?`, // an apostrophe neither begins nor ends a quotation
 	"`[^`]*`?",
 	`“[^”]*”?`,
-	`\w+://\S*[^\s:,;.)]`,     // a URL
-	`=\([^)]*\)?|=[^\s,;"']+`, // the value of a field
-	`\bvalue is \([^)]*\)?`,
+	`\w+://\S*[^\s:,;.)]`,           // a URL
+	`=\([^)]*\)?|=[^\s,;"']+`,       // the value of a field
+	`\bvalue is \([^)]*\)?`,         // a value in parentheses
 	`[\pL\pN_.+%'-]*@[\pL\pN_.@-]*`, // an address
 	`[\pL\pN_.-]*\pN[\pL\pN_.-]*`,   // a word with a digit
 }, "|"))
