@@ -6,7 +6,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -130,13 +129,13 @@ func (q *Queue[T]) ListSchedules(ctx context.Context) ([]Schedule, error) {
 	}
 }
 
-// DeleteSchedule deletes a schedule, but not the messages that it has enqueued. If there is none,
-// the error matches ErrScheduleNotFound.
+// DeleteSchedule deletes a schedule, but not the messages that it has enqueued. It succeeds if
+// there is no such schedule or queue, so an application can call it at every start.
 func (q *Queue[T]) DeleteSchedule(ctx context.Context, name string) error {
 	_, err := produce(ctx, q.client, "delete schedule", retryAlways, q.client.admin.DeleteSchedule,
 		&queueboxv1.DeleteScheduleRequest{Queue: q.name, Name: name})
-	if e, ok := compat.AsType[*Error](err); ok && e.MaybeApplied && errors.Is(e, ErrScheduleNotFound) {
-		return nil // an earlier try, whose response was lost, deleted it
+	if errors.Is(err, ErrScheduleNotFound) {
+		return nil
 	}
 	return err
 }

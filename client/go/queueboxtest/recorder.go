@@ -23,9 +23,9 @@ import (
 
 // Recorder provides a client that records enqueued messages instead of sending them. That includes
 // those of [queuebox.Queue.EnqueueTx], so the test's database needs no QueueBox schema. A Recorder
-// does not deduplicate or deliver messages. The client accepts declarations and schedules, but does
-// not check or run a schedule. Its other calls fail with queuebox.ErrUnimplemented. A Recorder is
-// safe for concurrent use.
+// does not deduplicate or deliver messages. The client accepts declarations, PutSchedule and
+// DeleteSchedule, but does not check or run a schedule. Its other calls fail with
+// queuebox.ErrUnimplemented. A Recorder is safe for concurrent use.
 type Recorder struct {
 	// Client is the client to pass to the code under test.
 	Client *queuebox.Client
@@ -109,6 +109,8 @@ func (l *messageLog) respond(req any) proto.Message {
 		return &queueboxv1.DeclareQueueResponse{}
 	case *queueboxv1.PutScheduleRequest:
 		return &queueboxv1.PutScheduleResponse{Schedule: req.GetSchedule()}
+	case *queueboxv1.DeleteScheduleRequest:
+		return &queueboxv1.DeleteScheduleResponse{}
 	default:
 		return nil
 	}
