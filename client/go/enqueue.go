@@ -108,7 +108,7 @@ func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enque
 		return Enqueued{}, v.err("enqueue")
 	}
 	ctx, end := c.traceEnqueue(ctx, queue, req)
-	resp, err := produce(ctx, c, "enqueue", enqueuePolicy(c.ensureKey(req)), c.producer.Enqueue, req)
+	resp, err := produce(ctx, c, "enqueue", retryIfSafe(c.ensureKey(req)), c.producer.Enqueue, req)
 	end(err)
 	if err != nil {
 		return Enqueued{}, err
@@ -148,7 +148,7 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 		return nil, v.err("batch enqueue")
 	}
 
-	responses, err := c.sendEnqueues(ctx, "batch enqueue", queue, enqueuePolicy(idempotent), requests)
+	responses, err := c.sendEnqueues(ctx, "batch enqueue", queue, retryIfSafe(idempotent), requests)
 	if err != nil {
 		return nil, err
 	}
@@ -163,7 +163,7 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 }
 
 // sendEnqueues sends one BatchEnqueue RPC, and returns one response per request.
-func (c *Client) sendEnqueues(ctx context.Context, op, queue string, mayRetry retryPolicy, requests []*queueboxv1.EnqueueRequest,
+func (c *Client) sendEnqueues(ctx context.Context, op, queue string, mayRetry retryRule, requests []*queueboxv1.EnqueueRequest,
 ) ([]*queueboxv1.EnqueueResponse, error) {
 	ctx, end := c.traceEnqueue(ctx, queue, requests...)
 	resp, err := produce(ctx, c, op, mayRetry, c.producer.BatchEnqueue, &queueboxv1.BatchEnqueueRequest{Requests: requests})

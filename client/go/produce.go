@@ -12,14 +12,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// retryPolicy reports whether a request may be repeated after the transient error e.
-type retryPolicy func(e *Error) bool
+// retryRule reports whether a request may be repeated after the transient error e.
+type retryRule func(e *Error) bool
 
 func retryAlways(*Error) bool { return true }
 
-// enqueuePolicy returns a policy that allows a retry only if the retry cannot create a duplicate
-// message.
-func enqueuePolicy(idempotent bool) retryPolicy {
+// retryIfSafe returns a rule that allows a retry only if the request cannot take effect twice.
+func retryIfSafe(idempotent bool) retryRule {
 	if idempotent {
 		return retryAlways
 	}
@@ -28,7 +27,7 @@ func enqueuePolicy(idempotent bool) retryPolicy {
 
 // produce sends a producer RPC, such as Enqueue or Cancel. If the RPC fails and a retry is safe,
 // produce retries until the client's request timeout expires.
-func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op string, mayRetry retryPolicy,
+func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op string, mayRetry retryRule,
 	rpc func(context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
 ) (*Resp, error) {
 	deadline := now().Add(c.requestTimeout)

@@ -17,6 +17,7 @@ type Queue[T any] struct {
 	name     string
 	codec    Codec
 	task     string
+	isTask   bool // true even if the name of the task was left empty
 	settings *QueueSettings
 }
 

@@ -86,7 +86,7 @@ func (q *Queue[T]) Resume(ctx context.Context) error {
 
 // checkWholeQueue refuses a task, whose caller would not expect a call to cover the other tasks.
 func (q *Queue[T]) checkWholeQueue() *violation {
-	if q.task != "" {
+	if q.isTask {
 		return invalid("task", "cannot be counted, paused or resumed separately; use its queue")
 	}
 	return checkQueue(q.name)

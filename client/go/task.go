@@ -22,7 +22,7 @@ const AnyTask = "*"
 // a worker with newer code can take it. For the first hour this uses no attempt. After that, the
 // message is retried like any that failed.
 func NewTask[T, Q any](q *Queue[Q], name string) *Queue[T] {
-	return &Queue[T]{client: q.client, name: q.name, codec: q.codec, task: name, settings: q.settings}
+	return &Queue[T]{client: q.client, name: q.name, codec: q.codec, task: name, isTask: true, settings: q.settings}
 }
 
 // Task returns the name that was passed to [NewTask], or "" for a plain queue.

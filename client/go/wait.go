@@ -95,7 +95,11 @@ func finishedOf(resp *queueboxv1.WaitMessageResponse) Finished {
 		Refused: resp.GetRefused(),
 	}
 	if f.State == StateDead && !f.Refused {
-		f.DeadReason = strings.TrimPrefix(resp.GetDeadReason().String(), "DEAD_REASON_")
+		f.DeadReason = deadReasonOf(resp.GetDeadReason())
 	}
 	return f
+}
+
+func deadReasonOf(r queueboxv1.DeadReason) string {
+	return strings.TrimPrefix(r.String(), "DEAD_REASON_")
 }
