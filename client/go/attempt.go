@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"runtime/debug"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -43,10 +44,12 @@ func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 	}
 
 	route := r.routeFor(ctx, h)
+	r.showLimit(ctx, h, route)
+
 	timedOut := make(chan struct{})
 	timer := time.AfterFunc(route.timeout, func() {
 		defer close(timedOut)
-		r.timeOut(settleCtx, h, route.timeout)
+		r.timeOut(settleCtx, h, route)
 	})
 
 	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
@@ -62,7 +65,7 @@ func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 		}
 
 		if timer.Stop() {
-			r.settle(settleCtx, h, &d)
+			r.settle(settleCtx, h, route.retry, &d)
 		} else {
 			<-timedOut
 			d.Err = ErrHandlerTimeout
@@ -76,11 +79,14 @@ func (r *run) attempt(ctx context.Context, h *Handle, returned func()) {
 type route struct {
 	handler Handler
 	timeout time.Duration
+	retry   RetryPolicy
+	// warnedOfLimit reports that a message's attempt limit was found to be below the policy's.
+	warnedOfLimit atomic.Bool
 }
 
 // routeFor returns the route of the message. If there is none, it returns one that leaves the
 // message to another worker.
-func (r *run) routeFor(ctx context.Context, h *Handle) route {
+func (r *run) routeFor(ctx context.Context, h *Handle) *route {
 	task := h.message.Task()
 	if found, ok := r.routes[task]; ok {
 		return found
@@ -91,20 +97,20 @@ func (r *run) routeFor(ctx context.Context, h *Handle) route {
 
 	err := &decision.UnhandledError{Task: task}
 	r.client.warnUnhandled(ctx, r.logger, r.config.Queue, err)
-	return route{handler: func(context.Context, *Handle) error { return err }, timeout: NoTimeout}
+	return &route{handler: func(context.Context, *Handle) error { return err }, timeout: NoTimeout}
 }
 
-// timeOut cancels the context of a handler that has exceeded its timeout. It then asks the server
-// to redeliver the message, without waiting for the handler to return (K10).
-func (r *run) timeOut(ctx context.Context, h *Handle, timeout time.Duration) {
-	cause := fmt.Errorf("%w after %v", ErrHandlerTimeout, timeout)
+// timeOut cancels the context of a handler that has exceeded its timeout. It then reports the
+// failure to the server, without waiting for the handler to return (K10).
+func (r *run) timeOut(ctx context.Context, h *Handle, route *route) {
+	cause := fmt.Errorf("%w after %v", ErrHandlerTimeout, route.timeout)
 	r.logger.WarnContext(ctx, "handler timed out; it occupies a concurrency slot until it returns",
-		h.logArgs("timeout", timeout)...)
+		h.logArgs("timeout", route.timeout)...)
 	h.cancelHandler(cause)
 
 	var retry func()
 	retry = func() {
-		_, err := h.retry(ctx, "", cause.Error(), 0)
+		_, err := r.settleFailure(ctx, h, route.retry, &decision.Decision{Text: cause.Error()})
 		if errors.Is(err, ErrAlreadySettled) {
 			h.whenHeld(retry) // the handler has just begun its own settlement, which may fail
 		} else if err != nil {
@@ -116,7 +122,7 @@ func (r *run) timeOut(ctx context.Context, h *Handle, timeout time.Duration) {
 }
 
 // settle completes, retries, dead-letters or releases h, according to the handler's decision.
-func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
+func (r *run) settle(ctx context.Context, h *Handle, policy RetryPolicy, d *decision.Decision) {
 	if h.done() {
 		// The handler settled the claim, the claim was lost, or shutdown released it.
 		if d.Err != nil {
@@ -156,7 +162,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision.Decision) {
 			return
 		}
 	default:
-		settled, err = h.retry(ctx, d.Code, d.Text, d.Delay)
+		settled, err = r.settleFailure(ctx, h, policy, d)
 	}
 
 	if d.Err != nil {

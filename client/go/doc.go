@@ -23,9 +23,9 @@
 //	err = worker.Run(ctx)
 //
 // A [ResultQueue] returns results to the producer. [NewTask] puts several kinds of message on one
-// queue, and [Worker.Status] serves health checks. [Handler] describes errors, timeouts and
-// cancellation. Package queueboxtest runs handlers in unit tests. [Client.Enqueue] and
-// [Client.Claim] work with bytes.
+// queue, and [WithRetryPolicy] gives each its own attempts and backoff. [Worker.Status] serves health
+// checks. [Handler] describes errors, timeouts and cancellation. Package queueboxtest runs handlers in
+// unit tests. [Client.Enqueue] and [Client.Claim] work with bytes.
 //
 // # Flow control
 //
@@ -33,7 +33,8 @@
 // have finished, and [WithReplacePending] debounces an ordering key. A long job calls
 // [Job.SaveCheckpoint], so that a later attempt can resume from [Job.LoadCheckpoint].
 // [Queue.PutSchedule] enqueues a message at fixed times. [Queue.Stats] counts a queue's messages,
-// and [Queue.Pause] stops their delivery.
+// and [Queue.Pause] stops their delivery. [Queue.ListMessages], [Queue.Redrive] and [Queue.Purge]
+// inspect and repair them.
 //
 // # Claims and leases
 //

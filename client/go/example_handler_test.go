@@ -96,10 +96,37 @@ func ExampleMiddleware() {
 		}
 	}
 
-	_, _ = queueboxtest.RunResult(ctx, greetings, greet, "Ada", announce("outer"), announce("inner"))
+	_, _ = queueboxtest.RunResult(ctx, greetings, greet, "Ada", queueboxtest.WithMiddleware(announce("outer"), announce("inner")))
 	// Output:
 	// outer starts greetings
 	// inner starts greetings
 	// inner ends
 	// outer ends
+}
+
+// This middleware reports the failure that ends a message.
+func ExampleMiddleware_outcomes() {
+	report := func(next queuebox.Handler) queuebox.Handler {
+		return func(ctx context.Context, h *queuebox.Handle) error {
+			err := next(ctx, h)
+			failed := err != nil && !errors.Is(err, queuebox.ErrSnoozed)
+			if errors.Is(err, queuebox.ErrRejected) || (failed && h.Message().LastAttempt()) {
+				fmt.Println("gave up:", err)
+			}
+			return err
+		}
+	}
+	run := func(maxAttempts int32, err error) {
+		handler := func(context.Context, *queuebox.Job[string]) error { return err }
+		_, _ = queueboxtest.Run(ctx, greetings.Queue, handler, "Ada",
+			queueboxtest.WithMiddleware(report), queueboxtest.WithRetryPolicy(queuebox.RetryPolicy{MaxAttempts: maxAttempts}))
+	}
+
+	run(1, queuebox.Snooze(time.Minute))
+	run(1, errors.New("mailbox full"))
+	run(3, errors.New("connection refused"))
+	run(3, fmt.Errorf("send: %w", queuebox.Reject("bounced", errors.New("no such user"))))
+	// Output:
+	// gave up: mailbox full
+	// gave up: send: no such user
 }

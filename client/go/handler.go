@@ -12,15 +12,15 @@ import (
 
 // Handler is a [JobHandler] as [Middleware] sees it, before the payload is decoded.
 //
-// Returning nil completes the message. Returning an error or panicking retries it under the queue's
-// retry policy. [RetryAfter], [Reject] and [Snooze] select other outcomes. If the handler settles h
-// itself, ctx is not cancelled and the returned error is only logged. If the handler settles h in a
-// database transaction that rolls back, returning nil retries the message.
+// Returning nil completes the message. Returning an error or panicking retries it under the handler's
+// [RetryPolicy] or the queue's. [RetryAfter], [Reject] and [Snooze] select other outcomes. If the
+// handler settles h itself, ctx is not cancelled and the returned error is only logged. If the handler
+// settles h in a database transaction that rolls back, returning nil counts as a failure.
 //
 // The worker cancels ctx to stop the handler. context.Cause then matches one of these errors:
 //   - [ErrClaimLost]: another worker may have the message. The return value is discarded.
 //   - [ErrCancelled]: a producer or operator cancelled the message. Returning nil still completes it.
-//   - [ErrHandlerTimeout]: the handler ran too long, so the worker is scheduling a redelivery. The
+//   - [ErrHandlerTimeout]: the handler ran too long, so the worker has reported a failure. The
 //     return value is discarded.
 //   - [ErrStopped]: the worker is shutting down. Returning an error that is not from RetryAfter,
 //     Reject or Snooze puts the message back in the queue without counting the attempt.
@@ -32,11 +32,20 @@ import (
 type Handler func(ctx context.Context, h *Handle) error
 
 // Middleware wraps a worker's handlers; see [Worker.Use]. Calling next decodes the payload and runs
-// the handler. The worker settles the message after the middleware returns.
+// the handler. The worker settles the message after the middleware returns. To recognize the outcome
+// that a handler chose, test its error for [ErrSnoozed], [ErrRejected] and [ErrRetryAfter].
 type Middleware func(next Handler) Handler
 
-// RetryAfter wraps a handler's error so that the message is retried after delay, overriding the
-// queue's backoff. A delay of zero or less retries immediately. The failed delivery counts toward
+// With errors.Is, these match the errors of [Snooze], [Reject] and [RetryAfter]. Returning one of them
+// is an ordinary failure.
+var (
+	ErrSnoozed    = decision.ErrSnoozed
+	ErrRejected   = decision.ErrRejected
+	ErrRetryAfter = decision.ErrRetryAfter
+)
+
+// RetryAfter wraps a handler's error so that the message is retried after delay, overriding any
+// backoff. A delay of zero or less retries immediately. The failed delivery counts toward
 // the message's attempt limit.
 func RetryAfter(err error, delay time.Duration) error {
 	if err == nil {

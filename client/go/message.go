@@ -33,7 +33,8 @@ type Message struct {
 	// Attempt is the delivery number, starting at 1. A delivery that ended with Handle.Release is
 	// not counted.
 	Attempt int32
-	// MaxAttempts limits the number of deliveries. Zero means no limit.
+	// MaxAttempts limits the number of deliveries. Zero means no limit. In a handler with a
+	// [RetryPolicy], it is the smaller of the message's limit and the policy's.
 	MaxAttempts int32
 	// CreateTime is the database time at which the message was enqueued.
 	CreateTime time.Time
@@ -58,8 +59,8 @@ type Message struct {
 	Checkpoint []byte
 }
 
-// LastAttempt reports whether this is the final attempt. If it is, Handle.Retry dead-letters the
-// message instead of scheduling a redelivery.
+// LastAttempt reports whether Attempt has reached MaxAttempts, so that a failure of the handler
+// dead-letters the message. [Handle.Retry] ignores a [RetryPolicy], and so may still retry it.
 func (m *Message) LastAttempt() bool {
 	return m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
 }

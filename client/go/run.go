@@ -34,7 +34,7 @@ type run struct {
 	config WorkerConfig
 	logger *slog.Logger
 	// routes holds the route of each task, and that of the queue under the empty name.
-	routes   map[string]route
+	routes   map[string]*route
 	stuck    *stuck.Detector
 	settings *QueueSettings
 	renewer  *renewer
@@ -64,7 +64,7 @@ type run struct {
 	released atomic.Int64
 }
 
-func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[string]route) *run {
+func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, routes map[string]*route) *run {
 	config = config.withDefaults(w.client)
 	leases := w.client.renewer(config.Queue)
 	if config.ExpireOnClose {

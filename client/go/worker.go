@@ -131,7 +131,7 @@ func (w *Worker) prepare() ([]*run, *violation) {
 }
 
 func (w *Worker) prepareQueue(queue string, subscriptions []subscription) (*run, *violation) {
-	routes := map[string]route{}
+	routes := map[string]*route{}
 	var shared queueOptions
 	for _, s := range subscriptions {
 		if _, ok := routes[s.task]; ok && s.task != "" {
@@ -141,11 +141,15 @@ func (w *Worker) prepareQueue(queue string, subscriptions []subscription) (*run,
 		}
 
 		handler, v := w.wrap(s)
-		v = cmp.Or(v, checkNotNegative("handler_timeout", s.options.timeout), shared.add(s))
+		v = cmp.Or(v, checkNotNegative("handler_timeout", s.options.timeout), s.options.retry.check(), shared.add(s))
 		if v != nil {
 			return nil, v
 		}
-		routes[s.task] = route{handler: handler, timeout: cmp.Or(s.options.timeout, w.config.HandlerTimeout, defaultHandlerTimeout)}
+		routes[s.task] = &route{
+			handler: handler,
+			timeout: cmp.Or(s.options.timeout, w.config.HandlerTimeout, defaultHandlerTimeout),
+			retry:   s.options.retry,
+		}
 	}
 
 	config := w.config

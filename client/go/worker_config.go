@@ -81,8 +81,8 @@ func (c WorkerConfig) check() *violation {
 	)
 }
 
-// HandlerOption overrides a field of the [WorkerConfig]. A value of zero overrides nothing, except in
-// [WithPrefetch]. See [Queue.Handle].
+// HandlerOption overrides a field of the [WorkerConfig], or sets a [RetryPolicy]. A value of zero
+// overrides nothing, except in [WithPrefetch]. See [Queue.Handle].
 type HandlerOption func(*handlerOptions)
 
 // handlerOptions holds the options of one handler. Zero means that an option is not set.
@@ -90,6 +90,7 @@ type handlerOptions struct {
 	concurrency    int
 	prefetch       *int
 	lease, timeout time.Duration
+	retry          RetryPolicy
 }
 
 // WithConcurrency sets the maximum number of concurrent handlers for the queue, including all of

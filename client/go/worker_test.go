@@ -359,7 +359,7 @@ func TestWorker_DeliveryDuringShutdownIsReleased(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var handled atomic.Bool
 		w := NewWorker(c, WorkerConfig{Queue: "q"})
-		r := newRun(w, w.config, nil, map[string]route{"": {timeout: NoTimeout, handler: func(context.Context, *Handle) error {
+		r := newRun(w, w.config, nil, map[string]*route{"": {timeout: NoTimeout, handler: func(context.Context, *Handle) error {
 			handled.Store(true)
 			return nil
 		}}})

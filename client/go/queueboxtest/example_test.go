@@ -3,6 +3,7 @@ package queueboxtest_test
 import (
 	"context"
 	"fmt"
+	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/queueboxtest"
@@ -57,6 +58,22 @@ func ExampleRunMessage_checkpoint() {
 	// page 2
 }
 
+func ExampleWithRetryPolicy() {
+	policy := queueboxtest.WithRetryPolicy(queuebox.RetryPolicy{MaxAttempts: 3, MinBackoff: time.Minute})
+	fail := func(_ context.Context, job *queuebox.Job[string]) error {
+		return fmt.Errorf("attempt %d of %d", job.Attempt, job.MaxAttempts)
+	}
+	for attempt := int32(1); attempt <= 3; attempt++ {
+		m := queuebox.Message{Payload: []byte(`"Ada"`), Attempt: attempt}
+		got, _ := queueboxtest.RunMessage(context.Background(), greetings.Queue, fail, m, policy)
+		fmt.Printf("%s: %s %v %q\n", got.Error, got.Outcome, got.Delay.Round(time.Minute), got.ReasonCode)
+	}
+	// Output:
+	// attempt 1 of 3: RETRIED 1m0s ""
+	// attempt 2 of 3: RETRIED 2m0s ""
+	// attempt 3 of 3: DEAD 0s "attempts_exhausted"
+}
+
 func ExampleRecorder() {
 	recorder := queueboxtest.NewRecorder()
 	defer recorder.Close()
@@ -94,7 +111,7 @@ func ExampleDecode() {
 	// [b c] <nil>
 }
 
-// Startup code can store its schedules. They enqueue nothing.
+// Startup code can store and delete its schedules. They enqueue nothing.
 func ExampleRecorder_schedule() {
 	recorder := queueboxtest.NewRecorder()
 	defer recorder.Close()
@@ -102,5 +119,8 @@ func ExampleRecorder_schedule() {
 
 	stored, err := reports.PutSchedule(context.Background(), queuebox.Schedule{Name: "nightly", Cron: "@daily"}, "sales")
 	fmt.Println(stored.Name, err, len(recorder.Messages()))
-	// Output: nightly <nil> 0
+	fmt.Println(reports.DeleteSchedule(context.Background(), "weekly"))
+	// Output:
+	// nightly <nil> 0
+	// <nil>
 }

@@ -2,6 +2,7 @@
 package decision
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -27,6 +28,13 @@ const NoDelay time.Duration = -1
 // run again before the others (S20).
 const minSnooze = time.Millisecond
 
+// Package queuebox exports these, so that middleware can recognize the types below.
+var (
+	ErrSnoozed    = errors.New("queuebox: snoozed")
+	ErrRejected   = errors.New("queuebox: rejected")
+	ErrRetryAfter = errors.New("queuebox: retry after a delay")
+)
+
 // RetryAfterError is the result of queuebox.RetryAfter.
 type RetryAfterError struct {
 	Err   error
@@ -36,6 +44,9 @@ type RetryAfterError struct {
 func (e *RetryAfterError) Error() string { return e.Err.Error() }
 func (e *RetryAfterError) Unwrap() error { return e.Err }
 
+// Is matches ErrRetryAfter.
+func (e *RetryAfterError) Is(target error) bool { return target == ErrRetryAfter }
+
 // RejectError is the result of queuebox.Reject.
 type RejectError struct {
 	Err  error
@@ -44,6 +55,9 @@ type RejectError struct {
 
 func (e *RejectError) Error() string { return e.Err.Error() }
 func (e *RejectError) Unwrap() error { return e.Err }
+
+// Is matches ErrRejected.
+func (e *RejectError) Is(target error) bool { return target == ErrRejected }
 
 // CodeDecodeError is the reason code of a DecodeError.
 const CodeDecodeError = "decode_error"
@@ -58,6 +72,9 @@ func (e *DecodeError) Unwrap() error { return e.Err }
 type SnoozeError struct{ Delay time.Duration }
 
 func (e *SnoozeError) Error() string { return "snoozed for " + e.Delay.String() }
+
+// Is matches ErrSnoozed.
+func (e *SnoozeError) Is(target error) bool { return target == ErrSnoozed }
 
 // UnhandledError says that there is no handler for a task.
 type UnhandledError struct{ Task string }
