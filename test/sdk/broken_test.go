@@ -102,6 +102,14 @@ func retryInstead[T claimRef](s *scenario) hook {
 	})
 }
 
+// deadLetterInstead is like retryInstead, but sends DeadLetter.
+func deadLetterInstead[T claimRef](s *scenario) hook {
+	stubs := s.stubs()
+	return each(func(m T) {
+		_, _ = stubs.DeadLetter(s.t.Context(), &pb.DeadLetterRequest{Queue: s.queue, MessageId: m.GetMessageId(), ClaimToken: m.GetClaimToken()})
+	})
+}
+
 // completeOnReturn returns an output hook that sends Complete whenever a handler returns.
 func completeOnReturn(s *scenario) func(*output) {
 	stubs := s.stubs()

@@ -601,3 +601,66 @@ func startsAfterPause(*scenario) defect {
 		},
 	}
 }
+
+func sharesOneRetryPolicy(*scenario) defect {
+	return defect{failure: "each task has its own limit", command: func(c obj) {
+		if queues, ok := c["queues"].([]obj); ok {
+			policies, _ := queues[0]["task_retries"].(obj)
+			policies["sync"] = policies["mail"]
+		}
+	}}
+}
+
+// rejectsCancelledJob applies the attempt limit to a handler that fails after a cancellation.
+func rejectsCancelledJob(s *scenario) defect {
+	reject := deadLetterInstead[*pb.RetryRequest](s)
+	return defect{failure: "a cancelled job is not dead-lettered", wire: func(f frame) error {
+		for _, r := range find[*pb.RetryRequest](f) {
+			if len(s.drivers[0].events("cancelled", r.GetMessageId())) > 0 {
+				return reject(frame{parts: []proto.Message{r}})
+			}
+		}
+		return nil
+	}}
+}
+
+func rejectsInterruptedJob(s *scenario) defect {
+	return defect{failure: "a stop during the last attempt releases the message", wire: deadLetterInstead[*pb.ReleaseRequest](s)}
+}
+
+func omitsTaskFromPurge(*scenario) defect {
+	return defect{failure: "a task's purge deletes only its own messages", wire: each(func(r *pb.PurgeMessagesRequest) {
+		r.Filter.Task = nil
+		r.All = len(r.GetFilter().GetMessageIds()) == 0
+	})}
+}
+
+func returnsShortPages(*scenario) defect {
+	return defect{failure: "a page is full unless it is the last", wire: each(func(r *pb.ListMessagesResponse) {
+		if len(r.GetMessages()) == 0 {
+			r.NextPageToken = ""
+		}
+	})}
+}
+
+// dropsEmptyIDs does what generated stubs do with an empty list.
+func dropsEmptyIDs(*scenario) defect {
+	return defect{failure: "an empty list of ids matches nothing", command: func(c obj) {
+		if selection, ok := c["selection"].(obj); ok {
+			delete(selection, "ids")
+			selection["all"] = true
+		}
+	}}
+}
+
+func dropsEmptyKey(*scenario) defect {
+	return defect{failure: "an empty value is refused", command: func(c obj) {
+		if selection, _ := c["selection"].(obj); selection["group_key"] == "" {
+			c["selection"] = obj{"statuses": selection["statuses"], "all": true}
+		}
+	}}
+}
+
+func stopsRepairEarly(*scenario) defect {
+	return defect{failure: "a repair runs to its end", wire: each(func(r *pb.RedriveMessagesResponse) { r.More = false })}
+}

@@ -50,6 +50,7 @@ type output struct {
 	AfterBatch   string       `json:"after_batch"`
 	BatchOutcome batchOutcome `json:"batch_outcome"`
 	Checkpoint   any
+	MaxAttempts  int `json:"max_attempts"`
 }
 
 type batchOutcome struct{ Completed, Dead, Cancelled int }
@@ -106,6 +107,27 @@ type result struct {
 	Suspended  bool
 	Names      []string
 	Times      []int64
+
+	Messages      []listedMessage
+	NextPageToken string `json:"next_page_token"`
+	Count         int    // of a redrive or a purge
+}
+
+type listedMessage struct {
+	messageTimes
+
+	ID, Task, Status, Progress string
+	Attempt                    int
+	DeadReason                 string  `json:"dead_reason"`
+	ReasonCode                 string  `json:"reason_code"`
+	LastError                  string  `json:"last_error"`
+	IdempotencyKey             string  `json:"idempotency_key"`
+	OrderingKey                string  `json:"ordering_key"`
+	GroupKey                   string  `json:"group_key"`
+	Available                  float64 `json:"available_time_ms"`
+	Attributes                 map[string]string
+	Data                       any
+	DataFailed                 bool `json:"data_failed"`
 }
 
 // messageTimes holds milliseconds since the Unix epoch, or 0.

@@ -225,4 +225,7 @@ func schedules(s *scenario) {
 	s.False(do("resume", "leap").Paused)
 	do("delete", "leap")
 	s.Equal("SCHEDULE_NOT_FOUND", d.fails("a deleted schedule is gone", "schedule", obj{"action": "get", "name": "leap"}).Reason)
+	do("delete", "leap")
+	do("delete", "leap", obj{"queue": s.on("absent").queue})
+	s.Equal("INVALID_ARGUMENT", d.fails("other errors of a deletion are reported", "schedule", obj{"action": "delete", "name": ""}).Code)
 }

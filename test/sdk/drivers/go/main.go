@@ -115,6 +115,8 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 		return object{}, q.Pause(ctx)
 	case "resume":
 		return object{}, q.Resume(ctx)
+	case "messages":
+		return messages(ctx, d.queue(c.Queue, c.Codec, c.Task).Queue, c)
 	case "schedule":
 		return schedule(ctx, q, c)
 	case "batch":

@@ -49,6 +49,13 @@ type command struct {
 	TimeZone   string       `json:"time_zone"`
 	Every      milliseconds `json:"every_ms"`
 	Count      int32
+
+	Task        string
+	Selection   selection
+	Limit       int
+	PageToken   string `json:"page_token"`
+	IncludeData bool   `json:"include_data"`
+	Middleware  bool
 }
 
 type member struct {
@@ -66,6 +73,17 @@ type workQueue struct {
 	TasksOnly   bool `json:"tasks_only"`
 
 	TaskTimeouts map[string]milliseconds `json:"task_timeouts_ms"`
+	TaskRetries  map[string]retryPolicy  `json:"task_retries"`
+}
+
+type retryPolicy struct {
+	MaxAttempts int32        `json:"max_attempts"`
+	MinBackoff  milliseconds `json:"min_backoff_ms"`
+	MaxBackoff  milliseconds `json:"max_backoff_ms"`
+}
+
+func (p retryPolicy) convert() queuebox.RetryPolicy {
+	return queuebox.RetryPolicy{MaxAttempts: p.MaxAttempts, MinBackoff: p.MinBackoff.duration(), MaxBackoff: p.MaxBackoff.duration()}
 }
 
 type settings struct {

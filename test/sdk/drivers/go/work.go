@@ -31,6 +31,9 @@ func (d *driver) work(ctx context.Context, c *command) error {
 		config.OnFailure = func(err error) { emit(object{"event": "failed", "error": describe(err)}) }
 	}
 	d.worker = queuebox.NewWorker(d.client, config)
+	if c.Middleware {
+		d.worker.Use(classify)
+	}
 	for _, q := range c.Queues {
 		switch {
 		case q.Codec == "typed":
@@ -72,20 +75,41 @@ func register[T, R any](d *driver, spec *workQueue, handler queuebox.ResultHandl
 		q.Handle(d.worker, func(ctx context.Context, job *queuebox.Job[T]) (R, error) {
 			outcome := job.BatchOutcome
 			event("started", job.Message, object{
-				"task": task, "context": nil, "group_key": job.GroupKey, "checkpoint": checkpointOf(job),
+				"task": task, "max_attempts": job.MaxAttempts, "context": nil, "group_key": job.GroupKey, "checkpoint": checkpointOf(job),
 				"batch_key": job.BatchKey, "batch_queue": job.BatchQueue, "after_batch": job.AfterBatch,
 				"batch_outcome": object{"completed": outcome.Completed, "dead": outcome.Dead, "cancelled": outcome.Cancelled},
 			})
 			defer event("finished", job.Message, object{})
 			return handler(ctx, job)
 		}, queuebox.WithConcurrency(spec.Concurrency), queuebox.WithPrefetch(spec.Prefetch),
-			queuebox.WithHandlerTimeout(spec.TaskTimeouts[task].duration()))
+			queuebox.WithHandlerTimeout(spec.TaskTimeouts[task].duration()), queuebox.WithRetryPolicy(spec.TaskRetries[task].convert()))
 	}
 	if !spec.TasksOnly {
 		handle(q, "")
 	}
 	for _, task := range spec.Tasks {
 		handle(queuebox.NewResultTask[T, R](q.Queue, task), task)
+	}
+}
+
+// classify reports the outcome that a handler chose, and gives an ordinary error another outcome.
+func classify(next queuebox.Handler) queuebox.Handler {
+	return func(ctx context.Context, h *queuebox.Handle) error {
+		err := next(ctx, h)
+		switch {
+		case err == nil:
+		case errors.Is(err, queuebox.ErrSnoozed):
+			event("recognized", h.Message(), object{"name": "snooze"})
+		case errors.Is(err, queuebox.ErrRejected):
+			event("recognized", h.Message(), object{"name": "reject"})
+		case errors.Is(err, queuebox.ErrRetryAfter):
+			event("recognized", h.Message(), object{"name": "retry_after"})
+		case h.Message().LastAttempt():
+			return queuebox.Reject("wrapped", &causedError{"wrapped", err})
+		default:
+			return queuebox.RetryAfter(&causedError{"wrapped", err}, time.Minute)
+		}
+		return err
 	}
 }
 
