@@ -294,6 +294,7 @@ def test_follow_up_after_the_completion_is_refused():
 def test_recording_client_accepts_a_schedule_and_does_not_store_it(client, queue):
     with record_enqueues(client) as recorded:
         assert queue.put_schedule("nightly", 1, cron="@daily").cron == "@daily"
+        queue.delete_schedule("weekly")
     assert recorded == []
     queue.declare()
     assert queue.list_schedules() == []

@@ -112,8 +112,7 @@ class Schedules:
         try:
             await self._call("DeleteSchedule", name)
         except QueueBoxError as error:
-            # An earlier try, whose response was lost, may have deleted it.
-            if not (error.outcome_unknown and error.reason is ErrorReason.SCHEDULE_NOT_FOUND):
+            if error.reason not in (ErrorReason.SCHEDULE_NOT_FOUND, ErrorReason.QUEUE_NOT_FOUND):
                 raise
 
     async def all(self) -> list[Schedule]:
