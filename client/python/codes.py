@@ -14,6 +14,7 @@ for enum, prefix, summary in (
     (message["DeadReason"], "DEAD_REASON_", "Why a message is dead."),
     (message["ErrorReason"], "ERROR_REASON_", "Why a call failed. See docs/reference/errors.md."),
     (message["MessageState"], "MESSAGE_STATE_", "The state of a message."),
+    (message["MessageStatus"], "MESSAGE_STATUS_", "A message's state, in more detail."),
 ):
     print(f'\n\nclass {enum.DESCRIPTOR.name}(OpenEnum):\n    """{summary}"""\n')
     for value in enum.DESCRIPTOR.values:

@@ -15,6 +15,8 @@ assert_type(client.queue("lists", list[int]), Queue[list[int], Any])
 assert_type(words.enqueue("a").result(), int)
 assert_type(words.claim()[0].data, str)
 words.enqueue_batch(["a", NewMessage("b", delay=1)])
+assert_type(words.list_messages(statuses=["DEAD"]).messages[0].data, str)
+words.purge(ids=["1"], group_key=None)  # type: ignore[arg-type]
 words.enqueue(1)  # type: ignore[arg-type]
 words.enqueue("a", dealy=1)  # type: ignore[call-arg]
 

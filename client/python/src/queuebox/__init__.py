@@ -5,7 +5,7 @@ from ._arguments import EnqueueOptions, NewMessage
 from ._batches import Batch, BatchOutcome, Member
 from ._cancellation import Cancellation, Cause
 from ._codecs import Codec, JsonCodec, PydanticCodec
-from ._codes import Code, DeadReason, ErrorReason, MessageState
+from ._codes import Code, DeadReason, ErrorReason, MessageState, MessageStatus
 from ._errors import (
     Cancelled,
     ClaimLostError,
@@ -16,6 +16,8 @@ from ._errors import (
 )
 from ._handler import Middleware, Reject, RetryAfter, Snooze
 from ._job import Job
+from ._messages import ListedMessage, ListOptions, MessagePage, Selection
+from ._retry_policy import RetryPolicy
 from ._schedules import Schedule
 from ._stats import QueueStats
 from ._sync import Client, Enqueued, Handle, Queue, StartedBatch
@@ -55,10 +57,14 @@ __all__ = [
     "Handle",
     "Job",
     "JsonCodec",
+    "ListOptions",
+    "ListedMessage",
     "Member",
     "MessageFailedError",
+    "MessagePage",
     "MessageSnapshot",
     "MessageState",
+    "MessageStatus",
     "Middleware",
     "NewMessage",
     "PydanticCodec",
@@ -69,7 +75,9 @@ __all__ = [
     "Reject",
     "ResultDroppedError",
     "RetryAfter",
+    "RetryPolicy",
     "Schedule",
+    "Selection",
     "SettingDifference",
     "Snooze",
     "StartedBatch",

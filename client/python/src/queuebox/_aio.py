@@ -11,12 +11,13 @@ from typing import Any, Generic
 
 from typing_extensions import Self, Unpack
 
-from ._arguments import Duration, EnqueueOptions, NewMessage, integer
+from ._arguments import Duration, EnqueueOptions, NewMessage, integer, text
 from ._base import BaseClient, BaseQueue
 from ._batches import Batch, Member
 from ._codecs import Codec, D, R, S, T, decode_result
 from ._codes import MessageState
 from ._handle import BaseHandle
+from ._messages import ListOptions, MessagePage, Selection
 from ._schedules import Overlap, Schedule, set_policy, timing
 from ._stats import QueueStats, queue_stats
 from ._transactions import execute_async
@@ -68,7 +69,7 @@ class AsyncQueue(BaseQueue[T, R]):
 
         The handler of the task "*" receives every task that has no handler of its own.
         """
-        return AsyncQueue(self._client, self.name, data, result, self._settings, name)
+        return AsyncQueue(self._client, self.name, data, result, self._settings, text("task", name))
 
     async def declare(self, settings: QueueSettings | None = None) -> Declaration:
         """Creates the queue, or with the worker role replaces its declaration; logs differences.
@@ -102,6 +103,36 @@ class AsyncQueue(BaseQueue[T, R]):
         """Ends a pause, if there is one. It needs the operator role, and fails as `stats` does."""
         request = ResumeQueueRequest(queue=self._whole_queue())
         await self._run_async(partial(self._core.transport.call, "ResumeQueue", request))
+
+    async def list_messages(self, **options: Unpack[ListOptions]) -> MessagePage[T]:
+        """Returns a page of the messages of a task, or of a queue and all its tasks.
+
+        It needs the observer role, or with `include_data` the admin role. A page can take several
+        requests, each with its own timeout. The error's reason is QUEUE_NOT_FOUND if the queue
+        does not exist yet, and INVALID_ARGUMENT for the task "*" and for a condition that is None
+        or empty. An empty list of `ids` matches nothing.
+        """
+        return await self._run_async(self._messages.page(options))
+
+    async def redrive(self, **selection: Unpack[Selection]) -> int:
+        """Makes the selected dead letters pending again, and returns their number.
+
+        It needs the operator role, and either `all=True` or a condition other than `statuses`. It
+        ignores the ID of a message that is missing or not dead. Its scope and errors are those of
+        `list_messages`.
+
+        A large redrive takes several requests, each with its own timeout. After an error, some
+        messages may have changed; repeat the call for the rest.
+        """
+        return await self._run_async(self._messages.redrive(selection))
+
+    async def purge(self, **selection: Unpack[Selection]) -> int:
+        """Permanently deletes the selected messages, except claimed ones, and returns their number.
+
+        It needs the admin role. It also needs `ids` or `statuses`, so that waiting messages are not
+        deleted by accident. In other respects it is like `redrive`.
+        """
+        return await self._run_async(self._messages.purge(selection))
 
     async def state(
         self, message_id: str | None = None, *, idempotency_key: str | None = None
@@ -269,7 +300,10 @@ class AsyncQueue(BaseQueue[T, R]):
         return await self._run_async(self._schedules.all)
 
     async def delete_schedule(self, name: str) -> None:
-        """Deletes a schedule, but not the messages that it has enqueued."""
+        """Deletes a schedule, but not the messages that it has enqueued.
+
+        It succeeds if there is no such schedule or queue, so you can call it at every start.
+        """
         await self._run_async(partial(self._schedules.delete, name))
 
     async def pause_schedule(self, name: str) -> Schedule:

@@ -94,7 +94,7 @@ def integer(field: str, value: object, low: int = -(2**31), high: int = 2**31 - 
     return value
 
 
-def _boolean(field: str, value: object) -> bool:
+def boolean(field: str, value: object) -> bool:
     if not isinstance(value, bool):
         raise invalid(field, f"must be a bool, not {type(value).__name__}")
     return value
@@ -128,7 +128,7 @@ def _timestamp(field: str, value: object) -> Timestamp:
     return timestamp
 
 
-def _headers(field: str, value: object) -> dict[str, str]:
+def headers(field: str, value: object) -> dict[str, str]:
     if not isinstance(value, Mapping):
         raise invalid(field, f"must be a mapping, not {type(value).__name__}")
     return {text(field, key): text(field, item) for key, item in value.items()}
@@ -143,16 +143,16 @@ _OPTIONS: dict[str, Callable[[str, object], object]] = {
     "expire_time": _timestamp,
     "max_attempts": lambda field, value: integer(field, value, 0),
     "content_type": text,
-    "attributes": _headers,
-    "metadata": _headers,
+    "attributes": headers,
+    "metadata": headers,
     "group_key": text,
     "batch_key": text,
     "batch_queue": text,
     "after_batch": text,
-    "require_success": _boolean,
-    "leave_group": _boolean,
-    "leave_batch": _boolean,
-    "replace_pending": _boolean,
+    "require_success": boolean,
+    "leave_group": boolean,
+    "leave_batch": boolean,
+    "replace_pending": boolean,
     "max_delay": milliseconds,
 }
 

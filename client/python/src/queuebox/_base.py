@@ -8,7 +8,6 @@ import asyncio
 import weakref
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from datetime import datetime, timezone
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -30,13 +29,21 @@ from ._codes import MessageState
 from ._core import Core, dead_reason, message_state, result_dropped
 from ._endpoint import Endpoint, File
 from ._errors import invalid
+from ._messages import Messages
 from ._renewer import MAX_BATCH
 from ._runtime import Operation, Runtime, V
 from ._schedules import Schedules
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
 from ._transport import Token, Transport, default_token
-from ._values import ANY_TASK, TASK_ATTRIBUTE, Declaration, MessageSnapshot, QueueSettings
+from ._values import (
+    ANY_TASK,
+    TASK_ATTRIBUTE,
+    Declaration,
+    MessageSnapshot,
+    QueueSettings,
+    optional_time,
+)
 from .v1.producer_service_pb2 import (
     CancelRequest,
     EnqueueRequest,
@@ -135,6 +142,7 @@ class BaseQueue(Generic[T, R]):
             codec_for("data", data),
             codec_for("result", result),
         )
+        self._messages = Messages(self._core.transport, name, task, self._codecs[0])
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r})"
@@ -184,9 +192,9 @@ class BaseQueue(Generic[T, R]):
             progress=r.progress,
             replaced_by=r.replaced_by,
             attempt=r.attempt,
-            create_time=_time(r, "create_time"),
-            claim_time=_time(r, "claim_time"),
-            finish_time=_time(r, "finish_time"),
+            create_time=optional_time(r, "create_time"),
+            claim_time=optional_time(r, "claim_time"),
+            finish_time=optional_time(r, "finish_time"),
             refused=r.refused,
         )
 
@@ -259,7 +267,3 @@ class BaseQueue(Generic[T, R]):
 
     def _save(self, claim: Claim, request: RenewRequest) -> Future[None]:
         return self._submit(partial(self._core.renewer.save, claim, request))
-
-
-def _time(response: Any, name: str) -> datetime | None:
-    return getattr(response, name).ToDatetime(timezone.utc) if response.HasField(name) else None

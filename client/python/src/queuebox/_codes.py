@@ -80,3 +80,18 @@ class MessageState(OpenEnum):
     COMPLETED = "COMPLETED"
     DEAD = "DEAD"
     CANCELLED = "CANCELLED"
+
+
+class MessageStatus(OpenEnum):
+    """A message's state, in more detail."""
+
+    UNSPECIFIED = ""
+    READY = "READY"
+    SCHEDULED = "SCHEDULED"
+    RETRYING = "RETRYING"
+    BLOCKED = "BLOCKED"
+    RUNNING = "RUNNING"
+    LEASE_EXPIRED = "LEASE_EXPIRED"
+    COMPLETED = "COMPLETED"
+    DEAD = "DEAD"
+    CANCELLED = "CANCELLED"

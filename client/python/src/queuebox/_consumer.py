@@ -21,6 +21,7 @@ from ._job import Job
 from ._logs import FLUSH_TIMEOUT, log_thread
 from ._prefetch import ALLOWANCE_WINDOW, MAX_TURN_WAIT, Prefetch
 from ._processes import ProcessRunner, pickle_handler
+from ._retry_policy import exhaustion
 from ._runners import Assignment, TaskRunner, ThreadRunner
 from ._runtime import log
 from ._tracing import end_span
@@ -69,6 +70,7 @@ class Consumer:
         self._handlers, self._shared = registration.handlers, registration.shared
         self._concurrency: int = self._shared.get("concurrency", 1)
         self._warn_after = 0.0
+        self._warned_of_limit: set[Handler] = set()
         self._queue = registration.queue
         self._core = self._queue._core
         prefetch = self._shared.get("prefetch", 0)
@@ -128,7 +130,7 @@ class Consumer:
             return
 
         job.cancellation._signal(Cause.TIMEOUT)
-        self._decide(job, timed_out(job, handler.timeout))
+        self._decide(job, timed_out(job, handler))
         self._core.runtime.loop.call_later(1, self._warn_if_running, job)
 
     def _start_timer(self, handler: Handler, job: Job[Any]) -> None:
@@ -301,6 +303,7 @@ class Consumer:
                 self._settle(claim, Outcome(Action.RELEASE, unhandled_error=error))
                 continue
 
+            self._check_limit(handler, claim)
             if self._core.tracer:
                 claim.span = self._core.tracer.start_process(claim)
             detach, save = partial(self._queue._detach, claim), partial(self._queue._save, claim)
@@ -317,6 +320,18 @@ class Consumer:
 
         for runner, batch in batches.items():
             runner.start(batch, len(self._running))
+
+    def _check_limit(self, handler: Handler, claim: Claim) -> None:
+        own, stored = handler.retry.max_attempts, claim.message.max_attempts
+        if own and 0 < stored < own and handler not in self._warned_of_limit:
+            self._warned_of_limit.add(handler)
+            log.warning(
+                "the retry policy cannot raise the attempt limit of %s from %d to %d; "
+                "raise max_attempts of the queue or the message",
+                claim,
+                stored,
+                own,
+            )
 
     def _report(self, job: Job[Any], outcome: Outcome) -> None:
         """Passes an outcome to the client thread, which is woken once for many outcomes."""
@@ -394,7 +409,7 @@ class Consumer:
             log.warning("cannot settle %s: %s", claim, error)
             self._core.renewer.abandon(claim, "the server rejected the settlement")
         elif not error and outcome.error == NOT_COMMITTED:
-            log.error("%s failed: %s", claim, NOT_COMMITTED)
+            log.error("%s failed: %s%s", claim, NOT_COMMITTED, exhaustion(outcome))
 
         if claim.span:
             end_span(claim.span, error_type)

@@ -23,6 +23,7 @@ from ._claim import Claim, Outcome
 from ._enums import Action
 from ._errors import QueueBoxError, explain, invalid
 from ._job import Job
+from ._retry_policy import RetryPolicy, exhaustion
 from ._runtime import log
 from ._tracing import use_span
 
@@ -45,7 +46,10 @@ class Reject(_Settle):
 
 
 class RetryAfter(_Settle):
-    """Raise it to fail the attempt and retry after `delay` instead of the queue's backoff."""
+    """Raise it to fail the attempt and retry after `delay` instead of any backoff.
+
+    The attempt counts toward the limits of the message and of a RetryPolicy.
+    """
 
     def __init__(self, delay: Duration, error: str | Exception = "") -> None:
         super().__init__(delay, error)
@@ -93,9 +97,14 @@ class Handler:
         queue: BaseQueue[Any, Any],
         timeout: float = math.inf,
         processes: bool = False,
+        retry: RetryPolicy | None = None,
     ) -> None:
+        if not isinstance(retry, RetryPolicy | None):
+            raise invalid("retry", f"must be a RetryPolicy, not {type(retry).__name__}")
+
         self.task, self.codecs = queue._task, queue._codecs
         self.timeout, self.processes = timeout, processes
+        self.retry = retry or RetryPolicy()
         self._function = function
         self._middleware: Sequence[Callable[[Job[Any]], Any]] = middleware
 
@@ -110,7 +119,7 @@ class Handler:
 
     def run(self, job: Job[Any]) -> Outcome:
         try:
-            _prepare(job)
+            _prepare(job, self.retry)
             result = None
             with ExitStack() as stack:
                 if job._span:
@@ -121,9 +130,9 @@ class Handler:
                 for renewal in job._confirmations():
                     renewal.result()
                 result = self._function(job)
-            return _returned(job, result)
+            return _returned(job, result, self.retry)
         except BaseException as error:
-            return _raised(job, error)
+            return _raised(job, error, self.retry)
         finally:
             job._rollback()  # The thread's next job would inherit a scoped session's transaction.
 
@@ -137,7 +146,7 @@ class Handler:
                 task.cancel()
 
         try:
-            _prepare(job)
+            _prepare(job, self.retry)
             result = None
             async with AsyncExitStack() as stack:
                 stack.enter_context(
@@ -155,14 +164,16 @@ class Handler:
                 for renewal in job._confirmations():
                     await asyncio.wrap_future(renewal)
                 result = await self._function(job)
-            return _returned(job, result)
+            return _returned(job, result, self.retry)
         except BaseException as error:
-            return _raised(job, error)
+            return _raised(job, error, self.retry)
 
 
-def timed_out(job: Job[Any], timeout: float) -> Outcome:
-    log.error("%r timed out after %g s", job, timeout)
-    return Outcome(Action.RETRY, f"handler timed out after {timeout:g} s", error_type="timeout")
+def timed_out(job: Job[Any], handler: Handler) -> Outcome:
+    text = f"handler timed out after {handler.timeout:g} s"
+    outcome = handler.retry._apply(job, Outcome(Action.RETRY, text, error_type="timeout"))
+    log.error("%r timed out after %g s%s", job, handler.timeout, exhaustion(outcome))
+    return outcome
 
 
 def invalid_follow_up(job: Job[Any] | Claim, error: BaseException) -> Outcome:
@@ -176,7 +187,8 @@ def drop_result(job: Job[Any] | Claim, completion: Outcome, error: QueueBoxError
     return replace(completion, result=b"", result_error=str(error))
 
 
-def _prepare(job: Job[Any]) -> None:
+def _prepare(job: Job[Any], policy: RetryPolicy) -> None:
+    policy._show_limit(job)
     if job.cancellation.cause not in (None, Cause.CANCELLED):
         job.cancellation.check()  # Another worker may already have the message.
     try:
@@ -207,12 +219,12 @@ def refuse_unrun_work(result: object) -> None:
         raise TypeError(f"the handler returned a lazy {kind}, which has not run; return a list")
 
 
-def _returned(job: Job[Any], result: object) -> Outcome:
+def _returned(job: Job[Any], result: object, policy: RetryPolicy) -> Outcome:
     refuse_unrun_work(result)
     if job._in_transaction:
         # Only the database knows whether the transaction committed. If it did, the server refuses
-        # this Retry. Complete would be wrong, because it would also succeed after a rollback.
-        return Outcome(Action.RETRY, NOT_COMMITTED)
+        # this failure. Complete would be wrong, because it would also succeed after a rollback.
+        return policy._apply(job, Outcome(Action.RETRY, NOT_COMMITTED))
 
     try:
         return job._completion(result)
@@ -220,16 +232,29 @@ def _returned(job: Job[Any], result: object) -> Outcome:
         return drop_result(job, job._completion(None), error)
 
 
-def _raised(job: Job[Any], error: BaseException) -> Outcome:
+def _raised(job: Job[Any], error: BaseException, policy: RetryPolicy) -> Outcome:
     if isinstance(error, _Settle) and hasattr(error, "_outcome"):
         if error._outcome.action is Action.RELEASE:
             return error._outcome
-        return replace(error._outcome, error=explain(error, error._outcome.error))
+
+        outcome = replace(error._outcome, error=explain(error, error._outcome.error))
+        if isinstance(error, RetryAfter):
+            outcome = policy._apply(job, outcome)
+            if outcome.action is Action.DEAD_LETTER:
+                _log_failure(job, error, outcome)
+        return outcome
 
     if error is job._invalid_follow_up:
         return invalid_follow_up(job, error)
     if job.cancellation.cause is Cause.SHUTDOWN:
         return Outcome(Action.RELEASE)
+
+    retry = Outcome(Action.RETRY, explain(error), error_type=type(error).__name__)
+    outcome = policy._apply(job, retry)
+    _log_failure(job, error, outcome)
+    return outcome
+
+
+def _log_failure(job: Job[Any], error: BaseException, outcome: Outcome) -> None:
     if job.cancellation.cause is None:
-        log.error("handler failed for %r", job, exc_info=error)
-    return Outcome(Action.RETRY, explain(error), error_type=type(error).__name__)
+        log.error("handler failed for %r%s", job, exhaustion(outcome), exc_info=error)

@@ -60,7 +60,7 @@ class Job(Generic[T]):
         self.attempt: int = message.attempt
         """The attempt number, starting at 1."""
         self.max_attempts: int = message.max_attempts
-        """The maximum number of attempts; 0 means unlimited."""
+        """The message's attempt limit, or that of a RetryPolicy if lower; 0 means unlimited."""
         self.last_error: str = message.last_error
         """The error text of the most recent failed attempt, if any."""
         self.idempotency_key: str = message.idempotency_key
@@ -215,7 +215,7 @@ class Job(Generic[T]):
         lease expires. Do not call it in a savepoint; one of SQLAlchemy or Django is refused.
 
         The worker ignores the handler's return value. If the transaction did not commit, the
-        message is retried. Roll back after any error. After ClaimLostError, what the transaction
+        attempt has failed. Roll back after any error. After ClaimLostError, what the transaction
         has written can no longer commit.
         """
         with self._transaction(result) as work:

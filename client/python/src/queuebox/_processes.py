@@ -101,10 +101,11 @@ class ProcessRunner(ThreadRunner):
             return Outcome(Action.RELEASE, delay_ms=1000)
 
         if isinstance(error, TimeoutError):
-            return timed_out(job, handler.timeout)
+            return timed_out(job, handler)
         exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
         text = f"the handler's process exited with status {status}" if exited else describe(error)
         log.error("handler failed for %r: %s", job, text)
+        # A retry policy does not cover a crash, whichever process it ends (K21).
         return Outcome(Action.RETRY, text, error_type="crash")
 
     def _discard(self, child: "_Child") -> None:

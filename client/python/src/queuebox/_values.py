@@ -1,8 +1,8 @@
 """Settings and reports of the public API."""
 
 from dataclasses import dataclass
-from datetime import datetime
-from typing import Generic
+from datetime import datetime, timezone
+from typing import Any, Generic
 
 from ._arguments import Duration, milliseconds
 from ._codecs import R
@@ -114,3 +114,7 @@ class WorkerStatus:
     """Whether the state is RUNNING. A server outage clears it, so it is no liveness probe."""
     error: QueueBoxError | None
     running: int
+
+
+def optional_time(message: Any, name: str) -> datetime | None:
+    return getattr(message, name).ToDatetime(timezone.utc) if message.HasField(name) else None

@@ -26,6 +26,7 @@ from ._handler import Handler, Middleware
 from ._job import Job
 from ._logs import FLUSH_TIMEOUT, log_thread
 from ._processes import PROCESS_NAME
+from ._retry_policy import RetryPolicy
 from ._runners import HandlerLoop, current_worker
 from ._runtime import log, start_thread
 from ._signals import stop_on_signal
@@ -116,6 +117,7 @@ class BaseWorker:
         prefetch: int | None = None,
         lease: Duration | None = None,
         timeout: Duration | None = 30 * 60,
+        retry: RetryPolicy | None = None,
         processes: bool = False,
         max_jobs: int | None = None,
     ) -> _Decorator[T, R]:
@@ -134,6 +136,7 @@ class BaseWorker:
                 A crash costs every held message an attempt.
             lease: How soon a message is redelivered if the worker dies. 0 uses the queue's default.
             timeout: The time after which an attempt fails. None disables the timeout.
+            retry: This handler's own attempt limit and backoff. By default, the queue's apply.
             processes: Run each concurrent handler in its own process. Use it for code that holds
                 the GIL, can crash, or must be killed at the timeout.
             max_jobs: Replace a process after this many jobs. By default, it is kept.
@@ -154,7 +157,7 @@ class BaseWorker:
             self._check_stopped()
             if not callable(function):
                 raise invalid("handler", f"must be a function, not {type(function).__name__}")
-            handler = Handler(function, self._middleware, queue, limit, processes)
+            handler = Handler(function, self._middleware, queue, limit, processes, retry)
 
             entry = self._registrations.setdefault(queue.name, Registration(queue))
             if queue._task in entry.handlers:

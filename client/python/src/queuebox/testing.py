@@ -25,6 +25,7 @@ from ._errors import claim_lost, sanitize, unusable
 from ._handler import NOT_COMMITTED, Handler, Middleware
 from ._job import Job, encode_checkpoint
 from ._offline import accepting_setup
+from ._retry_policy import RetryPolicy
 from ._statements import SqlOptions, Work, set_reference
 from ._transactions import is_django, is_instance
 from ._transport import Observer
@@ -78,8 +79,8 @@ def record_enqueues(client: BaseClient) -> Iterator[list[Recorded]]:
     """Records the client's enqueues, including those in transactions, instead of sending them.
 
     The rollback of a SQLAlchemy or Django transaction removes its messages from the list. The
-    client reaches no server: it accepts declarations and schedules without checking or applying
-    them, its workers claim nothing, and other calls fail.
+    client reaches no server: it accepts `declare`, `put_schedule` and `delete_schedule` without
+    checking or applying them, its workers claim nothing, and other calls fail.
     """
     recorded: list[Recorded] = []
 
@@ -140,6 +141,7 @@ def run_handler(
     attempt: int = 1,
     cause: Cause | None = None,
     middleware: Sequence[Middleware] = (),
+    retry: RetryPolicy | None = None,
     checkpoint: object = None,
     batch_outcome: BatchOutcome | None = None,
     **options: Unpack[EnqueueOptions],
@@ -149,10 +151,11 @@ def run_handler(
     The data and the result pass through the queue's codecs. `cause` signals cancellation as the
     handler starts. `Job.complete_in` runs no SQL, and counts unless SQLAlchemy or Django rolls it
     back. `checkpoint` is what an earlier attempt saved, and `batch_outcome` is what a callback
-    receives.
+    receives. `retry` is applied as by a worker, but the queue's own limit and backoff are not.
     """
     with record_enqueues(queue._client) as enqueued:
-        test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
+        request = queue._request(data, options)
+        test = _Test(queue, handler, request, attempt, cause, middleware, retry)
         test.resume(checkpoint, batch_outcome)
         if test.handler.is_async:
             return test.report(asyncio.run(test.handler.run_async(test.job)), enqueued)
@@ -167,13 +170,15 @@ async def run_handler_async(
     attempt: int = 1,
     cause: Cause | None = None,
     middleware: Sequence[Middleware] = (),
+    retry: RetryPolicy | None = None,
     checkpoint: object = None,
     batch_outcome: BatchOutcome | None = None,
     **options: Unpack[EnqueueOptions],
 ) -> HandlerRun[R]:
     """Like `run_handler`, but runs an `async def` handler on the current event loop."""
     with record_enqueues(queue._client) as enqueued:
-        test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
+        request = queue._request(data, options)
+        test = _Test(queue, handler, request, attempt, cause, middleware, retry)
         test.resume(checkpoint, batch_outcome)
         return test.report(await asyncio.create_task(test.handler.run_async(test.job)), enqueued)
 
@@ -187,6 +192,7 @@ class _Test:
         attempt: int,
         cause: Cause | None,
         middleware: Sequence[Middleware],
+        retry: RetryPolicy | None,
     ) -> None:
         @contextmanager
         def signal(job: Job[Any]) -> Iterator[None]:
@@ -201,7 +207,7 @@ class _Test:
             message.batch_queue = message.batch_queue or message.queue
         message.create_time.GetCurrentTime()
         self.job = Job(message, queue._codecs, Cancellation(), self._detach, self._save)
-        self.handler = Handler(function, [*middleware, signal], queue)
+        self.handler = Handler(function, [*middleware, signal], queue, retry=retry)
         self._completion: Outcome | None = None
         self._progress = ""
 

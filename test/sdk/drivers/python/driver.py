@@ -14,8 +14,8 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Coroutine
-from contextlib import nullcontext, suppress
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import asdict, dataclass
 from datetime import datetime
@@ -78,14 +78,24 @@ def durations(source: Object, **names: str) -> Object:
     return {name: source[key] / 1000 for name, key in names.items() if key in source}
 
 
+def in_seconds(source: Object) -> Object:
+    return {
+        key.removesuffix("_ms"): value / 1000 if key.endswith("_ms") else value
+        for key, value in source.items()
+    }
+
+
+def with_unix_times(fields: Object) -> Object:
+    for name in [name for name in fields if name.endswith("_time")]:
+        moment = fields.pop(name)
+        fields[f"{name}_ms"] = moment and round(moment.timestamp() * 1000)
+    return fields
+
+
 def queue_of(name: str, spec: Object, task: str | None = None) -> Any:
     kind, settings = TYPES.get(spec.get("codec")), None
     if "settings" in spec:
-        fields: Object = {
-            key.removesuffix("_ms"): value / 1000 if key.endswith("_ms") else value
-            for key, value in spec["settings"].items()
-        }
-        settings = queuebox.QueueSettings(**fields)
+        settings = queuebox.QueueSettings(**in_seconds(spec["settings"]))
     queue = client.queue(name, kind, kind, settings=settings)
     return queue.task(task, kind, kind) if task else queue
 
@@ -208,6 +218,7 @@ async def handle(echo: bool, isolated: bool, task: str | None, job: queuebox.Job
     event(
         event="started",
         task=task,
+        max_attempts=job.max_attempts,
         context=context.get(),
         group_key=job.group_key,
         batch_key=job.batch_key,
@@ -278,11 +289,33 @@ def handle_sync(echo: bool, isolated: bool, task: str | None, job: queuebox.Job)
     return run_sync(handle(echo, isolated, task, job))
 
 
+@contextmanager
+def classify(job: queuebox.Job) -> Iterator[None]:
+    """Reports the outcome that a handler chose, and gives an ordinary error another outcome."""
+    recognized = partial(emit, event="recognized", id=job.id, attempt=job.attempt)
+    try:
+        yield
+    except queuebox.Snooze:
+        recognized(name="snooze")
+        raise
+    except queuebox.Reject:
+        recognized(name="reject")
+        raise
+    except queuebox.RetryAfter:
+        recognized(name="retry_after")
+        raise
+    except Exception as error:
+        if 0 < job.max_attempts <= job.attempt:
+            raise queuebox.Reject("wrapped", "wrapped") from error
+        raise queuebox.RetryAfter(60, "wrapped") from error
+
+
 async def work(c: Object) -> None:
     global worker
     background, isolated = c.get("background"), c.get("isolated", False)
     worker = (queuebox.AsyncWorker if ASYNC else queuebox.Worker)(
         client,
+        middleware=[classify] if c.get("middleware") else [],
         on_failure=(lambda e: emit(event="failed", error=describe(e))) if background else None,
         **durations(c, stop_timeout="stop_timeout_ms"),
     )
@@ -290,6 +323,8 @@ async def work(c: Object) -> None:
         for task in [*q.get("tasks", ()), *([] if q.get("tasks_only") else [None])]:
             options = durations(c, lease="lease_ms", timeout="timeout_ms")
             options |= durations(q.get("task_timeouts_ms") or {}, timeout=task or "")
+            if policy := (q.get("task_retries") or {}).get(task):
+                options["retry"] = queuebox.RetryPolicy(**in_seconds(policy))
             worker.handler(
                 queue_of(q["name"], q, task),
                 concurrency=q["concurrency"],
@@ -322,6 +357,22 @@ async def schedule(queue: Any, c: Object) -> Object:
     names = ("name", "cron", "time_zone", "paused", "owner", "suspended")
     fields = {name: getattr(s, name) for name in names}
     return {**fields, "every_ms": s.every and round(s.every.total_seconds() * 1000)}
+
+
+def listed(message: queuebox.ListedMessage) -> Object:
+    fields = with_unix_times({k: v for k, v in vars(message).items() if not k.startswith("_")})
+    try:
+        return {**fields, "data": printable(message.data)}
+    except queuebox.QueueBoxError:
+        return {**fields, "data_failed": True}
+
+
+async def messages(queue: Any, c: Object) -> Object:
+    if c["action"] != "list":
+        return {"count": await done(getattr(queue, c["action"])(**c["selection"]))}
+    options = {name: c[name] for name in ("limit", "page_token", "include_data") if name in c}
+    page = await done(queue.list_messages(**c["selection"], **options))
+    return {"messages": [listed(m) for m in page.messages], "next_page_token": page.next_page_token}
 
 
 async def batch_call(queue: Any, c: Object) -> Object:
@@ -384,11 +435,7 @@ async def execute(c: Object) -> Object:
             return {"result": printable(result)}
         case "state":
             state = await done(queue.state(c.get("id"), idempotency_key=c.get("key")))
-            fields = {**vars(state), "result": printable(state.result)}
-            for name in ("create_time", "claim_time", "finish_time"):
-                moment = fields.pop(name)
-                fields[f"{name}_ms"] = moment and round(moment.timestamp() * 1000)
-            return fields
+            return with_unix_times({**vars(state), "result": printable(state.result)})
         case "declare":
             declared = await done(queue.declare())
             differences = [
@@ -404,6 +451,8 @@ async def execute(c: Object) -> Object:
             await done(queue.pause())
         case "resume":
             await done(queue.resume())
+        case "messages":
+            return await messages(queue_of(c["queue"], c, c.get("task")), c)
         case "schedule":
             return await schedule(queue, c)
         case "batch":
