@@ -26,7 +26,7 @@ from django.utils import timezone
 from shop import TASKS_MODULE
 from test_transactions import connect, django_settings, new_database, query
 
-from queuebox import Client, QueueBoxError, QueueSettings
+from queuebox import Client, MessageFailedError, QueueBoxError, QueueSettings
 from queuebox.django import QueueBoxBackend
 from queuebox.django._tasks_api import TaskResultDoesNotExist, signals, task_backends
 from queuebox.django._worker import create_worker
@@ -427,6 +427,7 @@ def test_testing_backend_accepts_a_schedule(task):
     backend = QueueBoxBackend("isolated", {"OPTIONS": {"testing": True}})
     assert backend.client.queue("q").declare().applied
     assert backend.client.queue("q").put_schedule("tidy", {}, cron="@daily").name == "tidy"
+    backend.client.queue("q").delete_schedule("absent")
 
 
 def test_threads_share_a_client(task):
@@ -446,6 +447,10 @@ def test_threads_share_a_client(task):
         ({"OPTIONS": {"testing": "false"}}, "testing"),
         ({"OPTIONS": {"queues": {"mail": {}}}}, "mail"),
         ({"OPTIONS": {"queues": {"default": {"retries": 1}}}}, "retries"),
+        ({"OPTIONS": {"tasks": ["a.b"]}}, '"tasks" to a dict'),
+        ({"OPTIONS": {"tasks": {"a.b": 3}}}, "'a.b'.*mapping"),
+        ({"OPTIONS": {"tasks": {"a.b": {"retries": 1}}}}, "'a.b'.*retries"),
+        ({"OPTIONS": {"tasks": {"*": {"max_attempts": 0}}}}, "max_attempts must"),
     ],
 )
 def test_invalid_settings(params, text):
@@ -464,9 +469,12 @@ def test_tests_of_an_application_reach_no_queue(settings, url):
     memory = {"ENGINE": "django.db.backends.sqlite3"}
     settings["DATABASES"] = {"default": memory, "other": memory}
     settings["TASKS"]["default"]["OPTIONS"]["queues"]["default"] = {"max_attempts": 2}
+    settings["TASKS"]["default"]["OPTIONS"]["tasks"] = {
+        "shop.tasks.succeed_at": {"max_attempts": 2}
+    }
     with manage(settings, "test", "shop.tests") as tests:
         output = tests.stderr.read()
-        assert tests.wait() == 0 and "Ran 15 tests" in output, output
+        assert tests.wait() == 0 and "Ran 17 tests" in output, output
     assert "default" not in query(url, "SELECT name FROM queuebox.queue")
 
 
@@ -565,6 +573,68 @@ def test_documented_periodic_task_needs_no_payload(task, queue, database):
         arguments = shlex.split(command)[1:]
         subprocess.run([SERVER, *arguments], env={"QUEUEBOX_SERVER": database[1]}, check=True)
         assert queue.run_schedule("tidy").result(60) == "tidied"
+
+
+@pytest.fixture
+def policies(settings, task, queue):
+    """The option "tasks", for a queue that allows more attempts than any of its policies."""
+    options = settings["TASKS"]["default"]["OPTIONS"]
+    options["queues"][queue.name]["max_attempts"] = 5
+    return options.setdefault("tasks", {})
+
+
+def test_documented_retry_policies(settings, task, queue, policies):
+    exec(documented('TASKS["default"]').replace("ship", "succeed_at"), dict(settings))
+    with override_settings(TASKS=settings["TASKS"]):
+        named, other = task("succeed_at").enqueue(4), task("add").enqueue(1, "2")
+    with manage(settings, "queuebox_worker", f"--queue={queue.name}") as worker:
+        assert (finish(named).status, named.attempts) == ("FAILED", 3)
+        assert (finish(other).status, other.attempts) == ("FAILED", 1)
+        worker.terminate()
+        assert worker.stderr.read().count("attempts_exhausted") == 2
+    assert [error.exception_class for error in named.errors + other.errors] == [KeyError, TypeError]
+
+    dead = queue.list_messages(statuses=["DEAD"]).messages
+    assert {m.idempotency_key for m in dead} == {named.id, other.id}
+    assert {m.reason_code for m in dead} == {"attempts_exhausted"}
+
+
+@pytest.mark.parametrize(
+    ("name", "statuses"),
+    [
+        ("connect", ["RUNNING", "FAILED"]),
+        ("connect_async", ["RUNNING", "READY"] * 4 + ["RUNNING", "FAILED"]),
+        ("roll_back_and_return", ["RUNNING", "FAILED"]),
+        ("commit_and_raise", ["RUNNING", "SUCCESSFUL"]),
+    ],
+)
+def test_signal_follows_the_retry_policy(settings, task, queue, policies, events, name, statuses):
+    policies.update({"*": {"max_attempts": 1}, "shop.tasks.connect_async": {"min_backoff": 0}})
+    with override_settings(TASKS=settings["TASKS"]):
+        with working(queue):
+            pass  # Declares the queue.
+        result = task(name).enqueue()
+        with working(queue):
+            assert finish(result).status == statuses[-1]
+    assert [status for status, _ in events[1:]] == statuses
+
+
+def test_periodic_task_follows_its_retry_policy(settings, queue, policies, events):
+    policies["shop.tasks.connect"] = {"max_attempts": 1}
+    with override_settings(TASKS=settings["TASKS"]), working(queue):
+        queue.task("shop.tasks.connect").put_schedule("leap", {}, cron="0 9 29 2 *")
+        with pytest.raises(MessageFailedError) as caught:
+            queue.run_schedule("leap").result(60)
+    assert caught.value.reason_code == "attempts_exhausted"
+    assert [status for status, _ in events] == ["RUNNING", "FAILED"]
+
+
+def test_command_refuses_the_policy_of_an_unknown_task(settings, policies):
+    policies["shop.tasks.not_a_task"] = {"max_attempts": 1}
+    with manage(settings, "queuebox_worker") as worker:
+        output = worker.stderr.read()
+        assert worker.wait() == 1
+    assert re.match("CommandError: .*unknown tasks.*shop.tasks.not_a_task", output)
 
 
 def test_documented_unique_task_runs_once(task, queue):

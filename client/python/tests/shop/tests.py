@@ -48,6 +48,10 @@ class Checks:
         self.assertEqual(tasks.sql("SELECT group_concat(v) FROM t"), "2")
         self.assertEqual(run_task(tasks.roll_back_and_return.enqueue()).status, "READY")
 
+    def test_retry_policy_fails_the_task(self):
+        result = tasks.succeed_at.enqueue(3)
+        self.assertEqual([run_task(result).status for _ in range(2)], ["READY", "FAILED"])
+
     def test_completion_needs_the_outermost_block(self):
         for depth, text in ((0, "autocommit"), (2, "savepoint")):
             result = run_task(tasks.complete_at_depth.enqueue(depth))

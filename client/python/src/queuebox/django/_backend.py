@@ -4,6 +4,7 @@ import builtins
 import re
 import sys
 import threading
+from collections.abc import Mapping
 from copy import copy
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
@@ -21,9 +22,19 @@ from django.utils.asyncio import async_unsafe
 from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import get_default_timezone, is_naive, make_aware, make_naive
 
-from .. import Client, EnqueueOptions, JsonCodec, MessageState, Queue, QueueBoxError, QueueSettings
+from .. import (
+    Client,
+    EnqueueOptions,
+    JsonCodec,
+    MessageState,
+    Queue,
+    QueueBoxError,
+    QueueSettings,
+    RetryPolicy,
+)
 from .._arguments import new_key
 from .._offline import accepting_setup
+from .._values import ANY_TASK
 from ._commits import AfterCommits, in_atomic, in_manual_transaction, is_manual
 from ._tasks_api import (
     BaseTaskBackend,
@@ -36,7 +47,7 @@ from ._tasks_api import (
     signals,
 )
 
-_OPTIONS = ("client", "database", "queues", "testing")
+_OPTIONS = ("client", "database", "queues", "tasks", "testing")
 _STATUSES = {
     MessageState.PENDING: TaskResultStatus.READY,
     MessageState.PROCESSING: TaskResultStatus.RUNNING,
@@ -107,6 +118,8 @@ class QueueBoxBackend(BaseTaskBackend):
     - "database": the alias of the database that QueueBox shares. Every enqueue is then a statement
       on its connection, and needs no server. Without it, an enqueue is sent after the commit.
     - "queues": for each queue's name, the arguments of the QueueSettings to declare.
+    - "tasks": for each task's module path, the arguments of its RetryPolicy. The entry "*" is for
+      the tasks that have none.
     - "client": the arguments of Client.
     - "testing": whether it only records tasks, for queuebox.django.testing. By default, it does so
       under Django's test runner and pytest-django.
@@ -138,6 +151,8 @@ class QueueBoxBackend(BaseTaskBackend):
             self._settings = {name: QueueSettings(**values) for name, values in declared.items()}
         except TypeError as error:
             raise ImproperlyConfigured(f"{where} has invalid queue settings: {error}") from None
+
+        self._policies = _retry_policies(where, self.options.get("tasks", {}))
 
     @property
     def testing(self) -> bool:
@@ -255,6 +270,9 @@ class QueueBoxBackend(BaseTaskBackend):
         declared = None if self.testing else self._settings.get(name)
         return self.client.queue(name, settings=declared).task(task, _CALLS, RETURN_VALUES)
 
+    def _policy(self, task: str) -> RetryPolicy | None:
+        return self._policies.get(task, self._policies.get(ANY_TASK))
+
     def _result(self, task: Task, result_id: str, enqueued: float, call: Call) -> TaskResult:
         return Result(
             task=task,
@@ -270,6 +288,20 @@ class QueueBoxBackend(BaseTaskBackend):
             errors=[],
             worker_ids=[],
         )
+
+
+def _retry_policies(where: str, tasks: object) -> dict[str, RetryPolicy]:
+    if not isinstance(tasks, Mapping):
+        raise ImproperlyConfigured(f'{where} must set "tasks" to a dict with module paths as keys')
+
+    policies = {}
+    for path, values in tasks.items():
+        try:
+            policies[path] = RetryPolicy(**values)
+        except (TypeError, QueueBoxError) as error:
+            problem = f"has an invalid retry policy for {path!r}: {error}"
+            raise ImproperlyConfigured(f"{where} {problem}") from None
+    return policies
 
 
 def _test_client() -> Client:

@@ -19,6 +19,7 @@ from .._codecs import encode_result
 from .._errors import invalid
 from .._handler import Unhandled, refuse_unrun_work
 from .._transactions import _AUTOCOMMIT, _SAVEPOINT
+from .._values import ANY_TASK
 from ._backend import RETURN_VALUES, Call, Dropped, QueueBoxBackend, known_tasks, task_error, update
 from ._commits import is_manual
 from ._tasks_api import Task, TaskContext, TaskResult, TaskResultStatus, normalize_json, signals
@@ -72,12 +73,20 @@ def create_worker(
     backend: QueueBoxBackend, queues: Iterable[str], stop_timeout: float = 30, **options: Any
 ) -> Worker:
     """Returns a worker for every known task. `options` are those of `Worker.handler`."""
+    if unknown := backend._policies.keys() - known_tasks().keys() - {ANY_TASK}:
+        raise ImproperlyConfigured(
+            f'the option "tasks" of TASKS[{backend.alias!r}] has the unknown tasks {unknown}; '
+            "use the module path of a function that has @task"
+        )
+
     worker = Worker(backend.client, middleware=[_fresh_connections], stop_timeout=stop_timeout)
     for queue in queues:
         for name, task in known_tasks().items():
             # With using(queue_name=...), any task can be in any queue.
             handler = partial(_run, backend, task.using(queue_name=queue, backend=backend.alias))
-            worker.handler(backend._queue(queue, name), **options)(handler)
+            worker.handler(backend._queue(queue, name), retry=backend._policy(name), **options)(
+                handler
+            )
     return worker
 
 
@@ -145,6 +154,9 @@ def run_attempt(
         final = rejected or (final and not released)
         result.errors.append(task_error(type(error), "".join(format_exception(error))))
         raise
+    else:
+        if job.cancellation.cause == "shutdown":  # The task's retry policy no longer applies.
+            final = 0 < job._message.max_attempts <= job.attempt
     finally:
         # With `complete`, the commit decides, whether the task then returns or raises.
         if result.status == TaskResultStatus.RUNNING and final:

@@ -39,7 +39,8 @@ def run_task(result: TaskResult) -> TaskResult:
     """Runs the next attempt of a captured task on this thread. Updates `result` and returns it.
 
     The task's on_commit hooks run too, even in a TestCase. As in a worker, an exception is logged
-    and added to `errors`, and the status is then READY.
+    and added to `errors`, and the status is then READY, or FAILED if the task's retry policy allows
+    no other attempt.
     """
     backend = task_backends[result.backend]
 
@@ -57,6 +58,7 @@ def run_task(result: TaskResult) -> TaskResult:
         handle,
         Call(result.args, result.kwargs),
         attempt=result.attempts + 1,
+        retry=backend._policy(result.task.module_path),
         idempotency_key=result.id,
         priority=int(result.task.priority),
     )

@@ -2,6 +2,7 @@ import logging
 from argparse import ArgumentParser
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
@@ -53,5 +54,5 @@ class Command(BaseCommand):
             worker = create_worker(backend, sorted(queues), **limits)
             worker._exit_if_stuck()
             worker.run()
-        except QueueBoxError as error:
+        except (QueueBoxError, ImproperlyConfigured) as error:
             raise CommandError(error) from error
