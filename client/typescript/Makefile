@@ -13,7 +13,8 @@ OLDEST = $(shell node -p 'p = require("./package.json"); Object.entries({ ...p.d
 
 # The stubs omit comments and the RPCs that the client does not call.
 ADMIN_RPCS := ListSchedules GetSchedule PutSchedule DeleteSchedule PauseSchedule \
-	ResumeSchedule RunSchedule PreviewSchedule GetQueueStats PauseQueue ResumeQueue
+	ResumeSchedule RunSchedule PreviewSchedule GetQueueStats PauseQueue ResumeQueue \
+	ListMessages RedriveMessages PurgeMessages
 TYPES := ProducerService WorkerService.Claim WorkerService.Heartbeat WorkerService.BatchSettle \
 	WorkerService.Renew WorkerService.BatchRenew $(ADMIN_RPCS:%=AdminService.%)
 GENERATE := $(BUF) build ../.. --exclude-source-info $(TYPES:%=--type queuebox.v1.%) -o - | $(BUF) generate -

@@ -7,15 +7,25 @@ import { declareQueue, type QueueSettings } from "./declare.js";
 import { errorReport, errorText, type Status } from "./errors.js";
 import { Gather } from "./gather.js";
 import type { Handle } from "./handle.js";
-import { execute, type Handler, type Middleware } from "./handler.js";
+import { execute, type Execution, type Handler, type Middleware } from "./handler.js";
 import { Isolation, isSuspect } from "./isolation.js";
 import { JobState } from "./job.js";
 import { anyTask, taskAttribute } from "./message.js";
 import { allowanceWindowMs, Prefetch } from "./prefetch.js";
 import type { Task } from "./queue.js";
+import {
+  applyPolicy,
+  attemptsExhausted,
+  checkRetryPolicy,
+  withLimit,
+  type RetryPolicy,
+} from "./retry-policy.js";
 import * as v from "./validate.js";
 
-/** All options but `timeoutMs` apply to the whole queue, so its tasks must not disagree on them. */
+/**
+ * All options but `timeoutMs` and `retry` apply to the whole queue, so its tasks must not disagree on
+ * them.
+ */
 export interface HandlerOptions {
   /** The maximum number of this queue's messages that are handled at once. The default is 1. */
   concurrency?: number;
@@ -33,16 +43,21 @@ export interface HandlerOptions {
   leaseMs?: number;
   /**
    * The time limit of one attempt of this handler. The default is 30 minutes, and Infinity is
-   * allowed. At the limit, the worker aborts `job.signal` and retries the message. The handler
+   * allowed. At the limit, the worker aborts `job.signal` and reports a failure. The handler
    * occupies its slot until it returns, and its outcome is discarded.
    */
   timeoutMs?: number;
+  /** This handler's attempt limit and backoff. By default, those of the queue apply. */
+  retry?: RetryPolicy;
 }
 
 interface Route {
   task: Task<unknown, unknown, never>;
   handler: Handler;
   timeoutMs: number;
+  retry: RetryPolicy | undefined;
+  /** True once a message's attempt limit was found to be below the policy's. */
+  warnedOfLimit?: boolean;
 }
 
 /** The messages whose handlers are running. All workers share the set, as K8 requires. */
@@ -107,6 +122,8 @@ export class Consumer {
       throw v.invalid("queue", `"${this.queue}" already has a handler${which}`);
     }
 
+    const retry = options.retry && checkRetryPolicy(options.retry);
+
     for (const name of ["concurrency", "prefetch", "leaseMs"] as const) {
       const shared = (this.#options[name] ??= options[name]);
       if (shared === (options[name] ?? shared)) continue;
@@ -119,7 +136,7 @@ export class Consumer {
     }
 
     const { timeoutMs = 30 * 60_000 } = options;
-    this.#routes.set(task.taskName, { task, handler, timeoutMs });
+    this.#routes.set(task.taskName, { task, handler, timeoutMs, retry });
   }
 
   /** Declares the queue if it has settings, and retries while the server is unavailable. */
@@ -266,9 +283,19 @@ export class Consumer {
   }
 
   /** Runs the handler and ends the claim. It then rethrows the handler's error for the tracer. */
-  async #process(handle: Handle, key: string, { task, handler, timeoutMs }: Route): Promise<void> {
+  async #process(handle: Handle, key: string, route: Route): Promise<void> {
+    const { task, handler, timeoutMs, retry } = route;
     const state = new JobState(task.results, handle, handle);
-    handle.post({ type: "started", timeoutMs });
+    handle.post({ type: "started", timeoutMs, retry });
+
+    const info = withLimit(handle.info, retry);
+    if (info.maxAttempts < (retry?.maxAttempts ?? 0) && !route.warnedOfLimit) {
+      route.warnedOfLimit = true;
+      handle.warn(
+        `the retry policy cannot raise the message's limit of ${info.maxAttempts} attempts; ` +
+          "raise maxAttempts of the queue or the message",
+      );
+    }
 
     let stuckTimer: NodeJS.Timeout | undefined;
     handle.onCancel = () => {
@@ -280,13 +307,8 @@ export class Consumer {
     running.add(key);
     this.running++;
     const startedAt = sharedNow();
-    const { kind, action, thrown } = await execute(
-      task.payloads,
-      handler,
-      this.middleware,
-      handle,
-      state,
-    );
+    const message = { info, payload: handle.payload };
+    const execution = await execute(task.payloads, handler, this.middleware, message, state);
 
     handle.onCancel = undefined;
     clearTimeout(stuckTimer);
@@ -300,7 +322,28 @@ export class Consumer {
     this.#gather.handlerMs = sharedNow() - startedAt;
     this.#freeSlot(handle);
 
-    if (kind === "undecodable") {
+    await this.#settle(handle, execution, retry);
+    const { kind, action, thrown } = execution;
+    if (kind !== "returned" && action.type !== "release") throw thrown;
+  }
+
+  /** Logs a handler's failure, and ends the claim. */
+  #settle(
+    handle: Handle,
+    { kind, action, thrown }: Execution,
+    policy?: RetryPolicy,
+  ): Promise<void> {
+    let exhausted = false;
+    if (policy && action.type === "retry") {
+      // A handler that blocked the event loop has not yet received its signals.
+      this.client.thread.poll();
+      if (!handle.cause) action = applyPolicy(policy, handle.info.attempt, action);
+      exhausted = action.type === "dead-letter";
+    }
+
+    if (exhausted) {
+      handle.warn(`the handler failed (${attemptsExhausted}): ${errorReport(thrown)}`, "error");
+    } else if (kind === "undecodable") {
       // The decoder's text is not logged, because it can quote the payload.
       handle.warn("the payload cannot be decoded; retrying the message");
     } else if (kind === "failed" && !handle.cause) {
@@ -308,8 +351,7 @@ export class Consumer {
     }
 
     const interrupted = kind === "failed" && handle.cause === "shutdown";
-    await handle.finish(interrupted ? { type: "release" } : action);
-    if (kind !== "returned" && action.type !== "release") throw thrown;
+    return handle.finish(interrupted ? { type: "release" } : action);
   }
 
   #markStuck(handle: Handle): void {

@@ -15,7 +15,11 @@ export type Handler<Data = unknown, Result = unknown> = (
   job: Job<Data>,
 ) => Result | Promise<Result>;
 
-/** Wraps a handler. It must return the result of `next`, or a replacement for that result. */
+/**
+ * Wraps a handler. It must return the result of `next`, or a replacement for that result. If `next`
+ * rejects, `instanceof` recognizes a Snooze, a Reject and a RetryAfter. To choose another outcome
+ * and store the original error too, pass that error as the `cause` of a Reject or a RetryAfter.
+ */
 export type Middleware = (job: Job, next: () => Promise<unknown>) => unknown;
 
 /** @internal */

@@ -15,6 +15,7 @@ export {
 export type { Handler, Middleware } from "./handler.js";
 export { Reject, RetryAfter, Snooze } from "./outcomes.js";
 export type { Job } from "./job.js";
+export type { ListedMessage, ListOptions, MessagePage } from "./listing.js";
 export type { Logger } from "./logger.js";
 export type {
   BatchOutcome,
@@ -35,7 +36,9 @@ export type {
   TaskOptions,
   WaitOptions,
 } from "./queue.js";
+export type { RetryPolicy } from "./retry-policy.js";
 export type { Schedule, ScheduleOptions, ScheduleTiming } from "./schedule.js";
+export type { MessageStatus, Selection } from "./selection.js";
 export type { QueueStats } from "./stats.js";
 export type { Tracer } from "./tracer.js";
 export type { HandlerOptions } from "./consumer.js";

@@ -72,7 +72,10 @@ export interface MessageInfo {
   readonly queue: string;
   /** The number of this attempt, starting at 1. */
   readonly attempt: number;
-  /** The maximum number of attempts, or 0 if there is no limit. */
+  /**
+   * The maximum number of attempts, or 0 if there is no limit. In the job of a handler with a
+   * RetryPolicy, it is the smaller of the message's limit and the policy's.
+   */
   readonly maxAttempts: number;
   readonly idempotencyKey: string;
   readonly orderingKey: string;

@@ -27,7 +27,7 @@ export class Reject extends Error {
   }
 }
 
-/** Retries the message after `delayMs` instead of the queue's backoff. The attempt counts. */
+/** Retries the message after `delayMs` instead of any backoff. The attempt counts. */
 export class RetryAfter extends Error {
   static {
     recognizeCopies(this, "RetryAfter");

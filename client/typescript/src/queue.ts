@@ -27,6 +27,7 @@ import { AdminService } from "./gen/queuebox/v1/admin_service_pb.js";
 import * as pb from "./gen/queuebox/v1/message_pb.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
 import type { LeaseThread } from "./lease-thread.js";
+import { listMessages, repair, type ListOptions, type MessagePage } from "./listing.js";
 import {
   anyTask,
   checkCombination,
@@ -48,6 +49,7 @@ import {
   type ScheduleOptions,
   type ScheduleTiming,
 } from "./schedule.js";
+import type { Selection } from "./selection.js";
 import { toQueueStats, type QueueStats } from "./stats.js";
 import * as v from "./validate.js";
 
@@ -368,6 +370,39 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
   }
 
   /**
+   * Returns a page of the messages of a task, or of a queue and all its tasks. It needs the observer
+   * role, or the admin role with `includeData`. A page can take several requests, each with its own
+   * timeout.
+   *
+   * It rejects with the reason `QUEUE_NOT_FOUND` if the queue does not exist yet, and with
+   * `INVALID_ARGUMENT` for the task `*` or a condition that is empty or undefined.
+   */
+  async listMessages(options: ListOptions & CallOptions = {}): Promise<MessagePage<Data>> {
+    return listMessages(this, options);
+  }
+
+  /**
+   * Makes the selected dead letters pending again, and returns their number. It ignores the id of a
+   * message that is missing or not dead. It needs the operator role, and either `all` or a condition
+   * other than `statuses`. Its scope and errors are those of {@link listMessages}.
+   *
+   * A large redrive takes several requests, each with its own timeout. After an error, some
+   * messages may have changed; repeat the call for the rest.
+   */
+  async redrive(selection: Selection & CallOptions): Promise<number> {
+    return repair(this, "redrive", selection);
+  }
+
+  /**
+   * Permanently deletes the selected messages, except claimed ones, and returns their number. It
+   * needs the admin role. The selection must have `ids` or `statuses`, so that waiting messages are
+   * not deleted by accident. In other respects it is like {@link redrive}.
+   */
+  async purge(selection: Selection & CallOptions): Promise<number> {
+    return repair(this, "purge", selection);
+  }
+
+  /**
    * Stores a schedule that enqueues `data`, up to 64 KiB, at each tick, or replaces its definition.
    * It is safe to call at every start: no tick is repeated, and a paused schedule stays paused. The
    * name has up to 200 bytes. All tasks of a queue share its schedules.
@@ -392,9 +427,12 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     return this.#schedules(options).list();
   }
 
-  /** Deletes a schedule and keeps its messages, or rejects with the reason `SCHEDULE_NOT_FOUND`. */
+  /**
+   * Deletes a schedule and keeps its messages. It succeeds if there is no such schedule or queue, so
+   * it is safe to call at every start.
+   */
   async deleteSchedule(name: string, options: CallOptions = {}): Promise<void> {
-    await this.#schedules(options).call("delete", name);
+    await this.#schedules(options).delete(name);
   }
 
   /** Stops a schedule from enqueueing messages. */

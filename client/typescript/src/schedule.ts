@@ -1,7 +1,7 @@
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { timestampDate } from "@bufbuild/protobuf/wkt";
 import type { Connection } from "./connection.js";
-import { QueueBoxError } from "./errors.js";
+import { QueueBoxError, statusOf } from "./errors.js";
 import * as pb from "./gen/queuebox/v1/admin_service_pb.js";
 import { generateKey, toInt64, type Outgoing } from "./message.js";
 import * as v from "./validate.js";
@@ -72,7 +72,7 @@ export class Schedules {
     readonly connection: Connection,
     readonly queue: string,
     readonly signal: AbortSignal | undefined,
-    /** True in a test without a server, where `put` only returns its schedule. */
+    /** True in a test without a server, where `put` and `delete` send nothing. */
     readonly recording: boolean,
   ) {}
 
@@ -101,12 +101,24 @@ export class Schedules {
     return toSchedule(response.schedule);
   }
 
-  async call(verb: "get" | "pause" | "resume" | "delete", name: string): Promise<Schedule> {
+  async call(verb: "get" | "pause" | "resume", name: string): Promise<Schedule> {
     const request = this.#target(name);
-    // These RPCs have the same fields. A repeated deletion would fail with SCHEDULE_NOT_FOUND.
+    // These RPCs have the same fields.
     const rpc = method[`${verb}Schedule`] as typeof method.getSchedule;
-    const options = { signal: this.signal, idempotent: verb !== "delete" };
-    return toSchedule((await this.connection.call(rpc, () => request, options)).schedule);
+    const { signal } = this;
+    return toSchedule((await this.connection.call(rpc, () => request, { signal })).schedule);
+  }
+
+  async delete(name: string): Promise<void> {
+    const request = this.#target(name);
+    if (this.recording) return;
+
+    try {
+      await this.connection.call(method.deleteSchedule, () => request, { signal: this.signal });
+    } catch (error) {
+      const { reason } = statusOf(error);
+      if (reason !== "SCHEDULE_NOT_FOUND" && reason !== "QUEUE_NOT_FOUND") throw error;
+    }
   }
 
   async list(): Promise<Schedule[]> {

@@ -103,7 +103,7 @@ async function enqueue<Input>(
  * it before your own statements, and never call it inside a savepoint that you might roll back.
  *
  * After this call, only a commit can complete the message. If the handler returns without one, the
- * message is retried. The handler's return value is ignored. After a rollback, the lease is still
+ * attempt fails. The handler's return value is ignored. After a rollback, the lease is still
  * renewed, and you can call this function again in a new transaction.
  *
  * An error aborts the whole transaction, even from a savepoint, so that your rows cannot commit

@@ -2,7 +2,7 @@
 
 import { encodeCheckpoint } from "./checkpoint.js";
 import { Client } from "./client.js";
-import { notCommitted } from "./errors.js";
+import { notCommitted, type Cancellation } from "./errors.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
 import {
@@ -14,6 +14,7 @@ import {
   type Outgoing,
 } from "./message.js";
 import type { Task } from "./queue.js";
+import { applyPolicy, checkRetryPolicy, withLimit, type RetryPolicy } from "./retry-policy.js";
 import * as v from "./validate.js";
 
 /** A message that the code under test enqueued. */
@@ -28,8 +29,8 @@ export interface RecordedMessage {
 /**
  * Disconnects a client for good, and returns the list in which its enqueues are then recorded,
  * including those in a database. They are validated, but not deduplicated. A rollback does not
- * remove its messages. The client accepts declarations and schedules, but does not check or run a
- * schedule. Other requests fail.
+ * remove its messages. The client accepts declarations, `putSchedule` and `deleteSchedule`, but
+ * does not check or run a schedule. Other requests fail.
  */
 export function recordEnqueues(client: Client): RecordedMessage[] {
   v.check("client", client, v.having("a Client", "queue", "thread"));
@@ -57,12 +58,14 @@ export interface RunOptions extends Partial<Omit<MessageInfo, "queue">> {
   /** Becomes `job.signal`, for example `AbortSignal.abort(new Cancellation("timeout"))`. */
   signal?: AbortSignal;
   middleware?: Middleware[];
+  /** The handler's retry policy. Set `attempt` to test a later attempt. */
+  retry?: RetryPolicy;
   /** The checkpoint of an earlier attempt. */
   checkpoint?: unknown;
 }
 
 export interface RunResult<Result> {
-  /** The settlement that the handler selected. */
+  /** The settlement that the handler and its retry policy selected. */
   outcome: "complete" | "retry" | "dead-letter" | "release";
   /** The result as a producer would receive it. */
   result?: Result;
@@ -112,14 +115,17 @@ export async function runHandler<Data, Result, Input>(
     lastError: v.text,
     signal: v.signal,
     middleware: v.array,
+    retry: v.object,
   });
 
   const {
     signal = new AbortController().signal,
     middleware = [],
     checkpoint,
+    retry,
     ...overrides
   } = options;
+  const policy = retry && checkRetryPolicy(retry);
   const payload = queue.payloads.encode("payload", data);
   const info: MessageInfo = {
     id: "test",
@@ -149,8 +155,14 @@ export async function runHandler<Data, Result, Input>(
     signal,
     checkpoint: checkpoint === undefined ? new Uint8Array() : encodeCheckpoint(checkpoint),
   });
-  let { action } = await execute(queue.payloads, handler, middleware, { info, payload }, state);
+  const message = { info: withLimit(info, policy), payload };
+  let { action } = await execute(queue.payloads, handler, middleware, message, state);
   if (action.type === "complete" && state.transactional) action = state.simulated ?? notCommitted;
+
+  const timedOut = (signal.reason as Partial<Cancellation> | undefined)?.cause === "timeout";
+  if (action.type !== "complete" && (timedOut || !signal.aborted)) {
+    action = applyPolicy(policy, info.attempt, action);
+  }
 
   const { checkpoints } = state;
   const saved = {

@@ -89,6 +89,7 @@ export class Worker {
       prefetch: v.integer(0),
       leaseMs: v.milliseconds(0),
       timeoutMs: v.milliseconds(1, Infinity),
+      retry: v.object,
     });
     v.check("handler", handler, v.callable);
 

@@ -412,12 +412,14 @@ test("an application's own client can record its enqueues", async () => {
   await assert.rejects(orders.stats(), { code: "CANCELLED" });
 });
 
-test("a test client accepts a declaration and a schedule, and enqueues nothing", async () => {
+test("a test client accepts a declaration, a schedule and its deletion, and enqueues nothing", async () => {
   const fake = new TestClient();
   const reports = fake.queue("reports");
   assert.equal((await reports.declare()).applied, true);
   const stored = await reports.putSchedule("nightly", "sales", { cron: "@daily", overlap: "SKIP" });
   assert.deepEqual([stored.name, stored.cron, stored.overlap], ["nightly", "@daily", "SKIP"]);
+  await reports.deleteSchedule("absent");
+  await assert.rejects(reports.deleteSchedule(""), { field: "name" });
   assert.deepEqual(fake.enqueued, []);
 });
 

@@ -1,8 +1,9 @@
 import { sharedNow } from "../async.js";
 import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
 import { isSuspect } from "../isolation.js";
-import { describeMessage } from "../message.js";
+import { describeMessage, type Failure } from "../message.js";
 import { maxTurnWaitMs, newTurns, type Turn } from "../prefetch.js";
+import { applyPolicy, type RetryPolicy } from "../retry-policy.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
 
 /**
@@ -16,6 +17,7 @@ export class Lease {
   readonly queue: string;
   readonly messageId: string;
   readonly claimToken: string;
+  readonly attempt: number;
   /** Identifies the message in a log line. */
   readonly description: string;
   readonly suspect: boolean;
@@ -31,6 +33,9 @@ export class Lease {
    */
   transactional = false;
   started = false;
+  retry: RetryPolicy | undefined;
+  /** True once the handler has been asked to stop. */
+  signalled = false;
   /** The sequence number of the latest checkpoint or progress. */
   sequence = 0n;
   /** The settlement that a timeout or shutdown selected. It replaces the handler's outcome. */
@@ -64,6 +69,7 @@ export class Lease {
     this.queue = params.queue;
     this.messageId = claimed.message!.messageId;
     this.claimToken = claimed.claimToken;
+    this.attempt = claimed.message!.attempt;
     this.description = describeMessage(this.queue, this.messageId, claimed.message!.attributes);
 
     this.suspect = params.isolating === true && isSuspect({ info: claimed.message! });
@@ -103,6 +109,11 @@ export class Lease {
       this.renewAt,
       this.transactional ? Infinity : this.deadline,
     );
+  }
+
+  /** Returns the settlement of a timeout or a rollback, which only this thread reports (K21). */
+  failed(failure: Failure): Failure {
+    return this.signalled ? failure : applyPolicy(this.retry, this.attempt, failure);
   }
 
   renewed(sentAt: number, response: RenewResponse): void {

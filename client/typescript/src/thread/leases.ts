@@ -62,6 +62,7 @@ export class Leases implements HeartbeatListener {
       case "started":
         if (lease.suspect) this.#runningSuspects.add(lease);
         lease.started = true;
+        lease.retry = command.retry;
         lease.turnEndsAt = Infinity;
         lease.timeoutMs = command.timeoutMs;
         lease.timeoutAt = performance.now() + lease.timeoutMs;
@@ -83,8 +84,8 @@ export class Leases implements HeartbeatListener {
       case "abandon":
         return this.#end(lease, claimLost("the worker stopped renewing the lease"));
       case "complete":
-        // The server refuses the retry if the transaction committed (S6).
-        return this.#settle(lease, lease.transactional ? notCommitted : command);
+        // The server refuses the failure if the transaction committed (S6).
+        return this.#settle(lease, lease.transactional ? lease.failed(notCommitted) : command);
       case "retry":
       case "dead-letter":
       case "release":
@@ -169,7 +170,7 @@ export class Leases implements HeartbeatListener {
     } else if (lease.timeoutAt <= now && lease.started) {
       const error = `the handler timed out after ${lease.timeoutMs} ms`;
       this.#warn(lease, `${error}; it occupies its slot until it returns`);
-      this.#force(lease, "timeout", { type: "retry", error });
+      this.#force(lease, "timeout", lease.failed({ type: "retry", error }));
     } else if (lease.timeoutAt <= now) {
       this.#warn(
         lease,
@@ -261,6 +262,7 @@ export class Leases implements HeartbeatListener {
   }
 
   #signal(lease: Lease, cause: CancellationCause, status?: Status): void {
+    lease.signalled = true;
     this.outbox.emit({ type: "signal", key: lease.key, cause, status });
   }
 

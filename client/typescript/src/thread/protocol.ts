@@ -6,6 +6,7 @@ import type { CancellationCause, Status } from "../errors.js";
 import type { EnqueueRequest } from "../gen/queuebox/v1/producer_service_pb.js";
 import type { Failure, MessageInfo, Saved, SettleOutcome } from "../message.js";
 import type { Turn } from "../prefetch.js";
+import type { RetryPolicy } from "../retry-policy.js";
 
 export interface ThreadData {
   config: Config;
@@ -47,7 +48,7 @@ export type Settlement =
 export type LeaseCommand =
   | Settlement
   // The handler has started, so its timeout begins.
-  | { type: "started"; timeoutMs: number }
+  | { type: "started"; timeoutMs: number; retry?: RetryPolicy }
   // The handler cannot start until the lease is renewed.
   | { type: "confirm" }
   // The handler saves a checkpoint or progress. A claim has one such command in progress at most.

@@ -52,6 +52,7 @@ interface WorkQueue extends Fields<"name" | "codec", "concurrency"> {
   tasks?: string[];
   tasks_only?: boolean;
   task_timeouts_ms?: Record<string, number>;
+  task_retries?: Record<string, object>;
 }
 
 type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "traceparent", "max"> &
@@ -76,6 +77,12 @@ type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "trac
     members: { queue: string; message: Message }[];
     commit: boolean;
     queues: WorkQueue[];
+    middleware?: boolean;
+    task?: string;
+    selection: object;
+    limit?: number;
+    page_token?: string;
+    include_data?: boolean;
   };
 
 const invalidText = "bad\0\udce9";
@@ -119,13 +126,13 @@ const codecs: Record<string, qb.QueueOptions<unknown, unknown>> = {
   typed: { schema: order, resultSchema: order },
 };
 
-function settingsOf(settings: object): qb.QueueSettings {
+function camelKeys(fields: object): object {
   const camel = (name: string) => name.replace(/_(.)/g, (_, next: string) => next.toUpperCase());
-  return Object.fromEntries(Object.entries(settings).map(([name, value]) => [camel(name), value]));
+  return Object.fromEntries(Object.entries(fields).map(([name, value]) => [camel(name), value]));
 }
 
 function queueOf(name: string, codec = "json", settings?: object): qb.Queue {
-  return client.queue(name, { ...codecs[codec], settings: settings && settingsOf(settings) });
+  return client.queue(name, { ...codecs[codec], settings: settings && camelKeys(settings) });
 }
 
 function taskOf(name: string, codec: string, message?: Message, settings?: object): qb.Task {
@@ -237,6 +244,50 @@ function scheduleOf(schedule: qb.Schedule): object {
 function batchOf({ waitingCallbacks, cancelRequested, ...batch }: qb.Batch): object {
   return { ...batch, waiting_callbacks: waitingCallbacks, cancel_requested: cancelRequested };
 }
+
+function listedOf(message: qb.ListedMessage): object {
+  const fields = {
+    id: message.id,
+    task: message.task,
+    status: message.status,
+    attempt: message.attempt,
+    dead_reason: message.deadReason,
+    reason_code: message.reasonCode,
+    last_error: message.lastError,
+    progress: message.progress,
+    idempotency_key: message.idempotencyKey,
+    ordering_key: message.orderingKey,
+    group_key: message.groupKey,
+    attributes: message.attributes,
+    create_time_ms: message.createTime?.getTime(),
+    available_time_ms: message.availableTime?.getTime(),
+    claim_time_ms: message.claimTime?.getTime(),
+    finish_time_ms: message.finishTime?.getTime(),
+  };
+  try {
+    return { ...fields, data: resultOf(message.data) };
+  } catch {
+    return { ...fields, data_failed: true };
+  }
+}
+
+/** Reports the outcome that a handler chose, and gives an ordinary error another outcome. */
+const classify: qb.Middleware = async ({ id, attempt, maxAttempts }, next) => {
+  try {
+    return await next();
+  } catch (cause) {
+    const outcomes = { snooze: qb.Snooze, reject: qb.Reject, retry_after: qb.RetryAfter };
+    for (const [name, type] of Object.entries(outcomes)) {
+      if (!(cause instanceof type)) continue;
+      write({ event: "recognized", id, attempt, name });
+      throw cause;
+    }
+
+    if (maxAttempts > 0 && attempt >= maxAttempts)
+      throw new qb.Reject("wrapped", "wrapped", { cause });
+    throw new qb.RetryAfter(60_000, "wrapped", { cause });
+  }
+};
 
 async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => void) {
   for (const step of job.data as Step[]) {
@@ -380,13 +431,29 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
       replaced_by: status.replacedBy,
     };
   },
-  declare: (c) => queueOf(c.queue).declare(settingsOf(c.settings)),
+  declare: (c) => queueOf(c.queue).declare(camelKeys(c.settings)),
   async stats(c) {
     const { leaseExpired, oldestDueAgeMs, ...rest } = await queueOf(c.queue).stats();
     return { stats: { ...rest, lease_expired: leaseExpired, oldest_due_age_ms: oldestDueAgeMs } };
   },
   pause: (c) => queueOf(c.queue).pause(),
   resume: (c) => queueOf(c.queue).resume(),
+  async messages(c) {
+    const queue = queueOf(c.queue, c.codec);
+    const scope = c.task === undefined ? queue : queue.task(c.task);
+    const selection = camelKeys(c.selection);
+    if (c.action === "redrive" || c.action === "purge") {
+      return { count: await scope[c.action](selection) };
+    }
+
+    const page = await scope.listMessages({
+      ...selection,
+      limit: c.limit,
+      pageToken: c.page_token,
+      includeData: c.include_data,
+    });
+    return { messages: page.messages.map(listedOf), next_page_token: page.nextPageToken };
+  },
   async cancel(c) {
     await queueOf(c.queue).cancel(c.id);
   },
@@ -460,6 +527,7 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
       stopTimeoutMs: c.stop_timeout_ms,
       onFailure: c.background ? onFailure : undefined,
     });
+    if (c.middleware) worker.use(classify);
     for (const { name, codec, concurrency, echo, settings, tasks = [], ...rest } of c.queues) {
       const options = {
         concurrency,
@@ -472,6 +540,7 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
           write({ event, id: job.id, attempt: job.attempt, ...fields });
         emit("started", {
           task,
+          max_attempts: job.maxAttempts,
           context: ambient.getStore() ?? null,
           group_key: job.groupKey,
           batch_key: job.batchKey,
@@ -490,7 +559,9 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
       if (!rest.tasks_only) worker.handle(queue, options, handler());
       for (const task of tasks) {
         const timeoutMs = rest.task_timeouts_ms?.[task] ?? c.timeout_ms;
-        worker.handle(queue.task(task, codecs[codec]), { ...options, timeoutMs }, handler(task));
+        const policy = rest.task_retries?.[task];
+        const own = { ...options, timeoutMs, retry: policy && camelKeys(policy) };
+        worker.handle(queue.task(task, codecs[codec]), own, handler(task));
       }
     }
     await (c.background ? worker.start() : worker.run());

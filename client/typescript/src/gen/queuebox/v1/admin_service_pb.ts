@@ -6,7 +6,7 @@ import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobu
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Timestamp } from "@bufbuild/protobuf/wkt";
 import { file_google_protobuf_timestamp } from "@bufbuild/protobuf/wkt";
-import type { MessageStatus } from "./message_pb.js";
+import type { DeadReason, Message as Message$1, MessageState, MessageStatus } from "./message_pb.js";
 import { file_queuebox_v1_message } from "./message_pb.js";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file queuebox/v1/admin_service.proto.
  */
 export const file_queuebox_v1_admin_service: GenFile = /*@__PURE__*/
-  fileDesc("Ch9xdWV1ZWJveC92MS9hZG1pbl9zZXJ2aWNlLnByb3RvEgtxdWV1ZWJveC52MSK1AQoLUmV0cnlQb2xpY3kSGwoObWluX2JhY2tvZmZfbXMYASABKANIAIgBARIbCg5tYXhfYmFja29mZl9tcxgCIAEoA0gBiAEBEhcKCm11bHRpcGxpZXIYAyABKAFIAogBARITCgZqaXR0ZXIYBCABKAFIA4gBAUIRCg9fbWluX2JhY2tvZmZfbXNCEQoPX21heF9iYWNrb2ZmX21zQg0KC19tdWx0aXBsaWVyQgkKB19qaXR0ZXIi7ggKBVF1ZXVlEg0KBXF1ZXVlGAEgASgJEg4KBnBhdXNlZBgCIAEoCBIdChBkZWZhdWx0X2xlYXNlX21zGAMgASgDSACIAQESGQoMbWluX2xlYXNlX21zGAQgASgDSAGIAQESGQoMbWF4X2xlYXNlX21zGAUgASgDSAKIAQESGQoMbWF4X2F0dGVtcHRzGAYgASgFSAOIAQESLgoMcmV0cnlfcG9saWN5GAcgASgLMhgucXVldWVib3gudjEuUmV0cnlQb2xpY3kSGgoNbWF4X2luX2ZsaWdodBgIIAEoBUgEiAEBEiIKFW1heF9jbGFpbXNfcGVyX3NlY29uZBgJIAEoAUgFiAEBEjAKDW9yZGVyaW5nX21vZGUYCiABKA4yGS5xdWV1ZWJveC52MS5PcmRlcmluZ01vZGUSIwoWY29tcGxldGVkX3JldGVudGlvbl9tcxgLIAEoA0gGiAEBEh4KEWRlYWRfcmV0ZW50aW9uX21zGAwgASgDSAeIAQESLwoLY3JlYXRlX3RpbWUYDSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEgwKBGV0YWcYDiABKAkSGQoMbWF4X21lc3NhZ2VzGA8gASgDSAiIAQESJAoXbWF4X2F0dGVtcHRfZHVyYXRpb25fbXMYECABKANICYgBARIkChdtYXhfaW5fZmxpZ2h0X3Blcl9ncm91cBgRIAEoBUgKiAEBEiwKH21heF9jbGFpbXNfcGVyX3NlY29uZF9wZXJfZ3JvdXAYEiABKAFIC4gBARI/Cg9ncm91cF9vdmVycmlkZXMYEyADKAsyJi5xdWV1ZWJveC52MS5RdWV1ZS5Hcm91cE92ZXJyaWRlc0VudHJ5Ei4KBm93bmVycxgUIAMoCzIeLnF1ZXVlYm94LnYxLlF1ZXVlLk93bmVyc0VudHJ5Gk4KE0dyb3VwT3ZlcnJpZGVzRW50cnkSCwoDa2V5GAEgASgJEiYKBXZhbHVlGAIgASgLMhcucXVldWVib3gudjEuR3JvdXBMaW1pdDoCOAEaSAoLT3duZXJzRW50cnkSCwoDa2V5GAEgASgJEigKBXZhbHVlGAIgASgOMhkucXVldWVib3gudjEuU2V0dGluZ093bmVyOgI4AUITChFfZGVmYXVsdF9sZWFzZV9tc0IPCg1fbWluX2xlYXNlX21zQg8KDV9tYXhfbGVhc2VfbXNCDwoNX21heF9hdHRlbXB0c0IQCg5fbWF4X2luX2ZsaWdodEIYChZfbWF4X2NsYWltc19wZXJfc2Vjb25kQhkKF19jb21wbGV0ZWRfcmV0ZW50aW9uX21zQhQKEl9kZWFkX3JldGVudGlvbl9tc0IPCg1fbWF4X21lc3NhZ2VzQhoKGF9tYXhfYXR0ZW1wdF9kdXJhdGlvbl9tc0IaChhfbWF4X2luX2ZsaWdodF9wZXJfZ3JvdXBCIgogX21heF9jbGFpbXNfcGVyX3NlY29uZF9wZXJfZ3JvdXAiUgoKR3JvdXBMaW1pdBIVCg1tYXhfaW5fZmxpZ2h0GAEgASgFEh0KFW1heF9jbGFpbXNfcGVyX3NlY29uZBgCIAEoARIOCgZwYXVzZWQYAyABKAgiIgoRUGF1c2VRdWV1ZVJlcXVlc3QSDQoFcXVldWUYASABKAkiNwoSUGF1c2VRdWV1ZVJlc3BvbnNlEiEKBXF1ZXVlGAEgASgLMhIucXVldWVib3gudjEuUXVldWUiIwoSUmVzdW1lUXVldWVSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJIjgKE1Jlc3VtZVF1ZXVlUmVzcG9uc2USIQoFcXVldWUYASABKAsyEi5xdWV1ZWJveC52MS5RdWV1ZSIlChRHZXRRdWV1ZVN0YXRzUmVxdWVzdBINCgVxdWV1ZRgBIAEoCSKoBAoVR2V0UXVldWVTdGF0c1Jlc3BvbnNlEhMKC3JlYWR5X2NvdW50GAEgASgDEhUKDWRlbGF5ZWRfY291bnQYAiABKAMSFAoMbGVhc2VkX2NvdW50GAMgASgDEhsKE2xlYXNlX2V4cGlyZWRfY291bnQYBCABKAMSFwoPY29tcGxldGVkX2NvdW50GAUgASgDEhIKCmRlYWRfY291bnQYBiABKAMSGwoTb2xkZXN0X3JlYWR5X2FnZV9tcxgHIAEoAxIWCg53YWl0aW5nX2NsYWltcxgIIAEoBRIvCgtzZXJ2ZXJfdGltZRgJIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASLgoKYXNfb2ZfdGltZRgKIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASFQoNYmxvY2tlZF9jb3VudBgLIAEoAxIOCgZwYXVzZWQYDCABKAgSGgoSbG9uZ2VzdF9hdHRlbXB0X21zGA0gASgDEhcKD3NjaGVkdWxlZF9jb3VudBgOIAEoAxIWCg5yZXRyeWluZ19jb3VudBgPIAEoAxIOCgZkZW1hbmQYECABKAMSNgoSZXN0aW1hdGVkX3N0YXR1c2VzGBEgAygOMhoucXVldWVib3gudjEuTWVzc2FnZVN0YXR1cxIZChFvbGRlc3RfZHVlX2FnZV9tcxgSIAEoAxIWCg5pbmNvbWluZ19jb3VudBgTIAEoAyJMChRMaXN0U2NoZWR1bGVzUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIRCglwYWdlX3NpemUYAiABKAUSEgoKcGFnZV90b2tlbhgDIAEoCSJaChVMaXN0U2NoZWR1bGVzUmVzcG9uc2USKAoJc2NoZWR1bGVzGAEgAygLMhUucXVldWVib3gudjEuU2NoZWR1bGUSFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJIqAECghTY2hlZHVsZRIMCgRuYW1lGAEgASgJEg0KBXF1ZXVlGAIgASgJEg4KBnRpbWluZxgDIAEoCRIxCg1uZXh0X3J1bl90aW1lGAQgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIMCgRjcm9uGAUgASgJEhEKCXRpbWVfem9uZRgGIAEoCRIQCghldmVyeV9tcxgHIAEoAxIUCgdwYXlsb2FkGAggASgMSACIAQESFAoMY29udGVudF90eXBlGAkgASgJEjkKCmF0dHJpYnV0ZXMYCiADKAsyJS5xdWV1ZWJveC52MS5TY2hlZHVsZS5BdHRyaWJ1dGVzRW50cnkSEQoJZ3JvdXBfa2V5GAsgASgJEhMKC2NhdGNoX3VwX21zGAwgASgDEisKBm1pc3NlZBgNIAEoDjIbLnF1ZXVlYm94LnYxLlNjaGVkdWxlTWlzc2VkEi0KB292ZXJsYXAYDiABKA4yHC5xdWV1ZWJveC52MS5TY2hlZHVsZU92ZXJsYXASDgoGcGF1c2VkGA8gASgIEhEKCXJlYWRfb25seRgQIAEoCBISCgpsYXN0X2Vycm9yGBEgASgJEg0KBW93bmVyGBIgASgJEhEKCXN1c3BlbmRlZBgTIAEoCBoxCg9BdHRyaWJ1dGVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIKCghfcGF5bG9hZCJKChJHZXRTY2hlZHVsZVJlcXVlc3QSDQoFcXVldWUYASABKAkSDAoEbmFtZRgCIAEoCRIXCg9pbmNsdWRlX3BheWxvYWQYAyABKAgiPgoTR2V0U2NoZWR1bGVSZXNwb25zZRInCghzY2hlZHVsZRgBIAEoCzIVLnF1ZXVlYm94LnYxLlNjaGVkdWxlIj0KElB1dFNjaGVkdWxlUmVxdWVzdBInCghzY2hlZHVsZRgBIAEoCzIVLnF1ZXVlYm94LnYxLlNjaGVkdWxlIj4KE1B1dFNjaGVkdWxlUmVzcG9uc2USJwoIc2NoZWR1bGUYASABKAsyFS5xdWV1ZWJveC52MS5TY2hlZHVsZSI0ChVEZWxldGVTY2hlZHVsZVJlcXVlc3QSDQoFcXVldWUYASABKAkSDAoEbmFtZRgCIAEoCSJBChZEZWxldGVTY2hlZHVsZVJlc3BvbnNlEicKCHNjaGVkdWxlGAEgASgLMhUucXVldWVib3gudjEuU2NoZWR1bGUiMwoUUGF1c2VTY2hlZHVsZVJlcXVlc3QSDQoFcXVldWUYASABKAkSDAoEbmFtZRgCIAEoCSJAChVQYXVzZVNjaGVkdWxlUmVzcG9uc2USJwoIc2NoZWR1bGUYASABKAsyFS5xdWV1ZWJveC52MS5TY2hlZHVsZSI0ChVSZXN1bWVTY2hlZHVsZVJlcXVlc3QSDQoFcXVldWUYASABKAkSDAoEbmFtZRgCIAEoCSJBChZSZXN1bWVTY2hlZHVsZVJlc3BvbnNlEicKCHNjaGVkdWxlGAEgASgLMhUucXVldWVib3gudjEuU2NoZWR1bGUiSgoSUnVuU2NoZWR1bGVSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEgwKBG5hbWUYAiABKAkSFwoPaWRlbXBvdGVuY3lfa2V5GAMgASgJIikKE1J1blNjaGVkdWxlUmVzcG9uc2USEgoKbWVzc2FnZV9pZBgBIAEoCSJQChZQcmV2aWV3U2NoZWR1bGVSZXF1ZXN0EicKCHNjaGVkdWxlGAEgASgLMhUucXVldWVib3gudjEuU2NoZWR1bGUSDQoFY291bnQYAiABKAUiSAoXUHJldmlld1NjaGVkdWxlUmVzcG9uc2USLQoJcnVuX3RpbWVzGAEgAygLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCprCgxPcmRlcmluZ01vZGUSHQoZT1JERVJJTkdfTU9ERV9VTlNQRUNJRklFRBAAEhsKF09SREVSSU5HX01PREVfU0tJUF9ERUFEEAESHwobT1JERVJJTkdfTU9ERV9CTE9DS19PTl9ERUFEEAIqpAEKDFNldHRpbmdPd25lchIdChlTRVRUSU5HX09XTkVSX1VOU1BFQ0lGSUVEEAASGQoVU0VUVElOR19PV05FUl9ERUZBVUxUEAESHQoZU0VUVElOR19PV05FUl9ERUNMQVJBVElPThACEh8KG1NFVFRJTkdfT1dORVJfQ09ORklHVVJBVElPThADEhoKFlNFVFRJTkdfT1dORVJfT1BFUkFUT1IQBCpmCg5TY2hlZHVsZU1pc3NlZBIfChtTQ0hFRFVMRV9NSVNTRURfVU5TUEVDSUZJRUQQABIaChZTQ0hFRFVMRV9NSVNTRURfTEFURVNUEAESFwoTU0NIRURVTEVfTUlTU0VEX0FMTBACKoUBCg9TY2hlZHVsZU92ZXJsYXASIAocU0NIRURVTEVfT1ZFUkxBUF9VTlNQRUNJRklFRBAAEhoKFlNDSEVEVUxFX09WRVJMQVBfQUxMT1cQARIZChVTQ0hFRFVMRV9PVkVSTEFQX1dBSVQQAhIZChVTQ0hFRFVMRV9PVkVSTEFQX1NLSVAQAzLBBwoMQWRtaW5TZXJ2aWNlEk0KClBhdXNlUXVldWUSHi5xdWV1ZWJveC52MS5QYXVzZVF1ZXVlUmVxdWVzdBofLnF1ZXVlYm94LnYxLlBhdXNlUXVldWVSZXNwb25zZRJQCgtSZXN1bWVRdWV1ZRIfLnF1ZXVlYm94LnYxLlJlc3VtZVF1ZXVlUmVxdWVzdBogLnF1ZXVlYm94LnYxLlJlc3VtZVF1ZXVlUmVzcG9uc2USVgoNR2V0UXVldWVTdGF0cxIhLnF1ZXVlYm94LnYxLkdldFF1ZXVlU3RhdHNSZXF1ZXN0GiIucXVldWVib3gudjEuR2V0UXVldWVTdGF0c1Jlc3BvbnNlElYKDUxpc3RTY2hlZHVsZXMSIS5xdWV1ZWJveC52MS5MaXN0U2NoZWR1bGVzUmVxdWVzdBoiLnF1ZXVlYm94LnYxLkxpc3RTY2hlZHVsZXNSZXNwb25zZRJQCgtHZXRTY2hlZHVsZRIfLnF1ZXVlYm94LnYxLkdldFNjaGVkdWxlUmVxdWVzdBogLnF1ZXVlYm94LnYxLkdldFNjaGVkdWxlUmVzcG9uc2USUAoLUHV0U2NoZWR1bGUSHy5xdWV1ZWJveC52MS5QdXRTY2hlZHVsZVJlcXVlc3QaIC5xdWV1ZWJveC52MS5QdXRTY2hlZHVsZVJlc3BvbnNlElkKDkRlbGV0ZVNjaGVkdWxlEiIucXVldWVib3gudjEuRGVsZXRlU2NoZWR1bGVSZXF1ZXN0GiMucXVldWVib3gudjEuRGVsZXRlU2NoZWR1bGVSZXNwb25zZRJWCg1QYXVzZVNjaGVkdWxlEiEucXVldWVib3gudjEuUGF1c2VTY2hlZHVsZVJlcXVlc3QaIi5xdWV1ZWJveC52MS5QYXVzZVNjaGVkdWxlUmVzcG9uc2USWQoOUmVzdW1lU2NoZWR1bGUSIi5xdWV1ZWJveC52MS5SZXN1bWVTY2hlZHVsZVJlcXVlc3QaIy5xdWV1ZWJveC52MS5SZXN1bWVTY2hlZHVsZVJlc3BvbnNlElAKC1J1blNjaGVkdWxlEh8ucXVldWVib3gudjEuUnVuU2NoZWR1bGVSZXF1ZXN0GiAucXVldWVib3gudjEuUnVuU2NoZWR1bGVSZXNwb25zZRJcCg9QcmV2aWV3U2NoZWR1bGUSIy5xdWV1ZWJveC52MS5QcmV2aWV3U2NoZWR1bGVSZXF1ZXN0GiQucXVldWVib3gudjEuUHJldmlld1NjaGVkdWxlUmVzcG9uc2VCWgoPZGV2LnF1ZXVlYm94LnYxUAFaN2dpdGh1Yi5jb20vcXVldWVib3gvcXVldWVib3gvZ2VuL3F1ZXVlYm94L3YxO3F1ZXVlYm94djGqAgtRdWV1ZUJveC5WMWIGcHJvdG8z", [file_google_protobuf_timestamp, file_queuebox_v1_message]);
+  fileDesc("Ch9xdWV1ZWJveC92MS9hZG1pbl9zZXJ2aWNlLnByb3RvEgtxdWV1ZWJveC52MSK1AQoLUmV0cnlQb2xpY3kSGwoObWluX2JhY2tvZmZfbXMYASABKANIAIgBARIbCg5tYXhfYmFja29mZl9tcxgCIAEoA0gBiAEBEhcKCm11bHRpcGxpZXIYAyABKAFIAogBARITCgZqaXR0ZXIYBCABKAFIA4gBAUIRCg9fbWluX2JhY2tvZmZfbXNCEQoPX21heF9iYWNrb2ZmX21zQg0KC19tdWx0aXBsaWVyQgkKB19qaXR0ZXIi7ggKBVF1ZXVlEg0KBXF1ZXVlGAEgASgJEg4KBnBhdXNlZBgCIAEoCBIdChBkZWZhdWx0X2xlYXNlX21zGAMgASgDSACIAQESGQoMbWluX2xlYXNlX21zGAQgASgDSAGIAQESGQoMbWF4X2xlYXNlX21zGAUgASgDSAKIAQESGQoMbWF4X2F0dGVtcHRzGAYgASgFSAOIAQESLgoMcmV0cnlfcG9saWN5GAcgASgLMhgucXVldWVib3gudjEuUmV0cnlQb2xpY3kSGgoNbWF4X2luX2ZsaWdodBgIIAEoBUgEiAEBEiIKFW1heF9jbGFpbXNfcGVyX3NlY29uZBgJIAEoAUgFiAEBEjAKDW9yZGVyaW5nX21vZGUYCiABKA4yGS5xdWV1ZWJveC52MS5PcmRlcmluZ01vZGUSIwoWY29tcGxldGVkX3JldGVudGlvbl9tcxgLIAEoA0gGiAEBEh4KEWRlYWRfcmV0ZW50aW9uX21zGAwgASgDSAeIAQESLwoLY3JlYXRlX3RpbWUYDSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEgwKBGV0YWcYDiABKAkSGQoMbWF4X21lc3NhZ2VzGA8gASgDSAiIAQESJAoXbWF4X2F0dGVtcHRfZHVyYXRpb25fbXMYECABKANICYgBARIkChdtYXhfaW5fZmxpZ2h0X3Blcl9ncm91cBgRIAEoBUgKiAEBEiwKH21heF9jbGFpbXNfcGVyX3NlY29uZF9wZXJfZ3JvdXAYEiABKAFIC4gBARI/Cg9ncm91cF9vdmVycmlkZXMYEyADKAsyJi5xdWV1ZWJveC52MS5RdWV1ZS5Hcm91cE92ZXJyaWRlc0VudHJ5Ei4KBm93bmVycxgUIAMoCzIeLnF1ZXVlYm94LnYxLlF1ZXVlLk93bmVyc0VudHJ5Gk4KE0dyb3VwT3ZlcnJpZGVzRW50cnkSCwoDa2V5GAEgASgJEiYKBXZhbHVlGAIgASgLMhcucXVldWVib3gudjEuR3JvdXBMaW1pdDoCOAEaSAoLT3duZXJzRW50cnkSCwoDa2V5GAEgASgJEigKBXZhbHVlGAIgASgOMhkucXVldWVib3gudjEuU2V0dGluZ093bmVyOgI4AUITChFfZGVmYXVsdF9sZWFzZV9tc0IPCg1fbWluX2xlYXNlX21zQg8KDV9tYXhfbGVhc2VfbXNCDwoNX21heF9hdHRlbXB0c0IQCg5fbWF4X2luX2ZsaWdodEIYChZfbWF4X2NsYWltc19wZXJfc2Vjb25kQhkKF19jb21wbGV0ZWRfcmV0ZW50aW9uX21zQhQKEl9kZWFkX3JldGVudGlvbl9tc0IPCg1fbWF4X21lc3NhZ2VzQhoKGF9tYXhfYXR0ZW1wdF9kdXJhdGlvbl9tc0IaChhfbWF4X2luX2ZsaWdodF9wZXJfZ3JvdXBCIgogX21heF9jbGFpbXNfcGVyX3NlY29uZF9wZXJfZ3JvdXAiUgoKR3JvdXBMaW1pdBIVCg1tYXhfaW5fZmxpZ2h0GAEgASgFEh0KFW1heF9jbGFpbXNfcGVyX3NlY29uZBgCIAEoARIOCgZwYXVzZWQYAyABKAgiIgoRUGF1c2VRdWV1ZVJlcXVlc3QSDQoFcXVldWUYASABKAkiNwoSUGF1c2VRdWV1ZVJlc3BvbnNlEiEKBXF1ZXVlGAEgASgLMhIucXVldWVib3gudjEuUXVldWUiIwoSUmVzdW1lUXVldWVSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJIjgKE1Jlc3VtZVF1ZXVlUmVzcG9uc2USIQoFcXVldWUYASABKAsyEi5xdWV1ZWJveC52MS5RdWV1ZSIlChRHZXRRdWV1ZVN0YXRzUmVxdWVzdBINCgVxdWV1ZRgBIAEoCSKoBAoVR2V0UXVldWVTdGF0c1Jlc3BvbnNlEhMKC3JlYWR5X2NvdW50GAEgASgDEhUKDWRlbGF5ZWRfY291bnQYAiABKAMSFAoMbGVhc2VkX2NvdW50GAMgASgDEhsKE2xlYXNlX2V4cGlyZWRfY291bnQYBCABKAMSFwoPY29tcGxldGVkX2NvdW50GAUgASgDEhIKCmRlYWRfY291bnQYBiABKAMSGwoTb2xkZXN0X3JlYWR5X2FnZV9tcxgHIAEoAxIWCg53YWl0aW5nX2NsYWltcxgIIAEoBRIvCgtzZXJ2ZXJfdGltZRgJIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASLgoKYXNfb2ZfdGltZRgKIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASFQoNYmxvY2tlZF9jb3VudBgLIAEoAxIOCgZwYXVzZWQYDCABKAgSGgoSbG9uZ2VzdF9hdHRlbXB0X21zGA0gASgDEhcKD3NjaGVkdWxlZF9jb3VudBgOIAEoAxIWCg5yZXRyeWluZ19jb3VudBgPIAEoAxIOCgZkZW1hbmQYECABKAMSNgoSZXN0aW1hdGVkX3N0YXR1c2VzGBEgAygOMhoucXVldWVib3gudjEuTWVzc2FnZVN0YXR1cxIZChFvbGRlc3RfZHVlX2FnZV9tcxgSIAEoAxIWCg5pbmNvbWluZ19jb3VudBgTIAEoAyKpAQoTTGlzdE1lc3NhZ2VzUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIqCgZmaWx0ZXIYAiABKAsyGi5xdWV1ZWJveC52MS5NZXNzYWdlRmlsdGVyEhcKD2luY2x1ZGVfcGF5bG9hZBgDIAEoCBIRCglwYWdlX3NpemUYBCABKAUSEgoKcGFnZV90b2tlbhgFIAEoCRIXCg9pbmNsdWRlX3ByZXZpZXcYBiABKAgi3QcKDU1lc3NhZ2VGaWx0ZXISKQoGc3RhdGVzGAEgAygOMhkucXVldWVib3gudjEuTWVzc2FnZVN0YXRlEhkKDG9yZGVyaW5nX2tleRgCIAEoCUgAiAEBEi0KDGRlYWRfcmVhc29ucxgDIAMoDjIXLnF1ZXVlYm94LnYxLkRlYWRSZWFzb24SGwoOZXJyb3JfY29udGFpbnMYBCABKAlIAYgBARIzCg9taW5fY3JlYXRlX3RpbWUYBSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEjMKD21heF9jcmVhdGVfdGltZRgGIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASFgoJd29ya2VyX2lkGAcgASgJSAKIAQESEwoLbWVzc2FnZV9pZHMYCCADKAkSFAoMcmVhc29uX2NvZGVzGAkgAygJEj4KCmF0dHJpYnV0ZXMYCiADKAsyKi5xdWV1ZWJveC52MS5NZXNzYWdlRmlsdGVyLkF0dHJpYnV0ZXNFbnRyeRIWCglncm91cF9rZXkYCyABKAlIA4gBARIsCghzdGF0dXNlcxgMIAMoDjIaLnF1ZXVlYm94LnYxLk1lc3NhZ2VTdGF0dXMSMwoPbWluX2ZpbmlzaF90aW1lGA0gASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIzCg9tYXhfZmluaXNoX3RpbWUYDiABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEhEKBHRhc2sYDyABKAlIBIgBARIYCgtlcnJvcl9ncm91cBgQIAEoCUgFiAEBEh0KEHBheWxvYWRfY29udGFpbnMYESABKAlIBogBARITCgZzZWFyY2gYEiABKAlIB4gBARIWCg5zZWFyY2hfcGF5bG9hZBgTIAEoCBIWCgliYXRjaF9rZXkYFCABKAlICIgBARIYCgtiYXRjaF9xdWV1ZRgVIAEoCUgJiAEBEhgKC2FmdGVyX2JhdGNoGBYgASgJSAqIAQEaMQoPQXR0cmlidXRlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCDwoNX29yZGVyaW5nX2tleUIRCg9fZXJyb3JfY29udGFpbnNCDAoKX3dvcmtlcl9pZEIMCgpfZ3JvdXBfa2V5QgcKBV90YXNrQg4KDF9lcnJvcl9ncm91cEITChFfcGF5bG9hZF9jb250YWluc0IJCgdfc2VhcmNoQgwKCl9iYXRjaF9rZXlCDgoMX2JhdGNoX3F1ZXVlQg4KDF9hZnRlcl9iYXRjaCJXChRMaXN0TWVzc2FnZXNSZXNwb25zZRImCghtZXNzYWdlcxgBIAMoCzIULnF1ZXVlYm94LnYxLk1lc3NhZ2USFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJIqUBCglSdW5SZXBvcnQSFQoNbWVzc2FnZV9jb3VudBgBIAEoAxItCgdza2lwcGVkGAIgAygLMhwucXVldWVib3gudjEuU2tpcHBlZE1lc3NhZ2VzEhUKDWZyYWN0aW9uX2RvbmUYAyABKAESJAoGc2FtcGxlGAQgAygLMhQucXVldWVib3gudjEuTWVzc2FnZRIVCg1saW1pdF9yZWFjaGVkGAUgASgIImYKD1NraXBwZWRNZXNzYWdlcxInCgZyZWFzb24YASABKA4yFy5xdWV1ZWJveC52MS5Ta2lwUmVhc29uEhUKDW1lc3NhZ2VfY291bnQYAiABKAMSEwoLbWVzc2FnZV9pZHMYAyADKAkixgEKFlJlZHJpdmVNZXNzYWdlc1JlcXVlc3QSDQoFcXVldWUYASABKAkSKgoGZmlsdGVyGAIgASgLMhoucXVldWVib3gudjEuTWVzc2FnZUZpbHRlchIUCgxtYXhfbWVzc2FnZXMYAyABKAUSDwoHZHJ5X3J1bhgEIAEoCBIRCglzcHJlYWRfbXMYBSABKAMSFAoMbWF4X2F0dGVtcHRzGAYgASgFEhQKDHJlc3VtZV90b2tlbhgHIAEoCRILCgNhbGwYCCABKAgifAoXUmVkcml2ZU1lc3NhZ2VzUmVzcG9uc2USFQoNbWVzc2FnZV9jb3VudBgBIAEoAxIMCgRtb3JlGAIgASgIEhQKDHJlc3VtZV90b2tlbhgDIAEoCRImCgZyZXBvcnQYBCABKAsyFi5xdWV1ZWJveC52MS5SdW5SZXBvcnQimwEKFFB1cmdlTWVzc2FnZXNSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEioKBmZpbHRlchgCIAEoCzIaLnF1ZXVlYm94LnYxLk1lc3NhZ2VGaWx0ZXISFAoMbWF4X21lc3NhZ2VzGAMgASgFEg8KB2RyeV9ydW4YBCABKAgSFAoMcmVzdW1lX3Rva2VuGAUgASgJEgsKA2FsbBgGIAEoCCJ6ChVQdXJnZU1lc3NhZ2VzUmVzcG9uc2USFQoNbWVzc2FnZV9jb3VudBgBIAEoAxIMCgRtb3JlGAIgASgIEhQKDHJlc3VtZV90b2tlbhgDIAEoCRImCgZyZXBvcnQYBCABKAsyFi5xdWV1ZWJveC52MS5SdW5SZXBvcnQiTAoUTGlzdFNjaGVkdWxlc1JlcXVlc3QSDQoFcXVldWUYASABKAkSEQoJcGFnZV9zaXplGAIgASgFEhIKCnBhZ2VfdG9rZW4YAyABKAkiWgoVTGlzdFNjaGVkdWxlc1Jlc3BvbnNlEigKCXNjaGVkdWxlcxgBIAMoCzIVLnF1ZXVlYm94LnYxLlNjaGVkdWxlEhcKD25leHRfcGFnZV90b2tlbhgCIAEoCSKgBAoIU2NoZWR1bGUSDAoEbmFtZRgBIAEoCRINCgVxdWV1ZRgCIAEoCRIOCgZ0aW1pbmcYAyABKAkSMQoNbmV4dF9ydW5fdGltZRgEIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASDAoEY3JvbhgFIAEoCRIRCgl0aW1lX3pvbmUYBiABKAkSEAoIZXZlcnlfbXMYByABKAMSFAoHcGF5bG9hZBgIIAEoDEgAiAEBEhQKDGNvbnRlbnRfdHlwZRgJIAEoCRI5CgphdHRyaWJ1dGVzGAogAygLMiUucXVldWVib3gudjEuU2NoZWR1bGUuQXR0cmlidXRlc0VudHJ5EhEKCWdyb3VwX2tleRgLIAEoCRITCgtjYXRjaF91cF9tcxgMIAEoAxIrCgZtaXNzZWQYDSABKA4yGy5xdWV1ZWJveC52MS5TY2hlZHVsZU1pc3NlZBItCgdvdmVybGFwGA4gASgOMhwucXVldWVib3gudjEuU2NoZWR1bGVPdmVybGFwEg4KBnBhdXNlZBgPIAEoCBIRCglyZWFkX29ubHkYECABKAgSEgoKbGFzdF9lcnJvchgRIAEoCRINCgVvd25lchgSIAEoCRIRCglzdXNwZW5kZWQYEyABKAgaMQoPQXR0cmlidXRlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCCgoIX3BheWxvYWQiSgoSR2V0U2NoZWR1bGVSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEgwKBG5hbWUYAiABKAkSFwoPaW5jbHVkZV9wYXlsb2FkGAMgASgIIj4KE0dldFNjaGVkdWxlUmVzcG9uc2USJwoIc2NoZWR1bGUYASABKAsyFS5xdWV1ZWJveC52MS5TY2hlZHVsZSI9ChJQdXRTY2hlZHVsZVJlcXVlc3QSJwoIc2NoZWR1bGUYASABKAsyFS5xdWV1ZWJveC52MS5TY2hlZHVsZSI+ChNQdXRTY2hlZHVsZVJlc3BvbnNlEicKCHNjaGVkdWxlGAEgASgLMhUucXVldWVib3gudjEuU2NoZWR1bGUiNAoVRGVsZXRlU2NoZWR1bGVSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEgwKBG5hbWUYAiABKAkiQQoWRGVsZXRlU2NoZWR1bGVSZXNwb25zZRInCghzY2hlZHVsZRgBIAEoCzIVLnF1ZXVlYm94LnYxLlNjaGVkdWxlIjMKFFBhdXNlU2NoZWR1bGVSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEgwKBG5hbWUYAiABKAkiQAoVUGF1c2VTY2hlZHVsZVJlc3BvbnNlEicKCHNjaGVkdWxlGAEgASgLMhUucXVldWVib3gudjEuU2NoZWR1bGUiNAoVUmVzdW1lU2NoZWR1bGVSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEgwKBG5hbWUYAiABKAkiQQoWUmVzdW1lU2NoZWR1bGVSZXNwb25zZRInCghzY2hlZHVsZRgBIAEoCzIVLnF1ZXVlYm94LnYxLlNjaGVkdWxlIkoKElJ1blNjaGVkdWxlUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIMCgRuYW1lGAIgASgJEhcKD2lkZW1wb3RlbmN5X2tleRgDIAEoCSIpChNSdW5TY2hlZHVsZVJlc3BvbnNlEhIKCm1lc3NhZ2VfaWQYASABKAkiUAoWUHJldmlld1NjaGVkdWxlUmVxdWVzdBInCghzY2hlZHVsZRgBIAEoCzIVLnF1ZXVlYm94LnYxLlNjaGVkdWxlEg0KBWNvdW50GAIgASgFIkgKF1ByZXZpZXdTY2hlZHVsZVJlc3BvbnNlEi0KCXJ1bl90aW1lcxgBIAMoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAqawoMT3JkZXJpbmdNb2RlEh0KGU9SREVSSU5HX01PREVfVU5TUEVDSUZJRUQQABIbChdPUkRFUklOR19NT0RFX1NLSVBfREVBRBABEh8KG09SREVSSU5HX01PREVfQkxPQ0tfT05fREVBRBACKqQBCgxTZXR0aW5nT3duZXISHQoZU0VUVElOR19PV05FUl9VTlNQRUNJRklFRBAAEhkKFVNFVFRJTkdfT1dORVJfREVGQVVMVBABEh0KGVNFVFRJTkdfT1dORVJfREVDTEFSQVRJT04QAhIfChtTRVRUSU5HX09XTkVSX0NPTkZJR1VSQVRJT04QAxIaChZTRVRUSU5HX09XTkVSX09QRVJBVE9SEAQqnQIKClNraXBSZWFzb24SGwoXU0tJUF9SRUFTT05fVU5TUEVDSUZJRUQQABIWChJTS0lQX1JFQVNPTl9MT0NLRUQQARIXChNTS0lQX1JFQVNPTl9DSEFOR0VEEAISFwoTU0tJUF9SRUFTT05fQ0xBSU1FRBADEh4KGlNLSVBfUkVBU09OX1NUT1BfUkVRVUVTVEVEEAQSGwoXU0tJUF9SRUFTT05fQUxSRUFEWV9EVUUQBRIZChVTS0lQX1JFQVNPTl9EVUVfTEFURVIQBhIcChhTS0lQX1JFQVNPTl9XT1VMRF9FWFBJUkUQBxIYChRTS0lQX1JFQVNPTl9DQUxMQkFDSxAIEhgKFFNLSVBfUkVBU09OX09CU09MRVRFEAkqZgoOU2NoZWR1bGVNaXNzZWQSHwobU0NIRURVTEVfTUlTU0VEX1VOU1BFQ0lGSUVEEAASGgoWU0NIRURVTEVfTUlTU0VEX0xBVEVTVBABEhcKE1NDSEVEVUxFX01JU1NFRF9BTEwQAiqFAQoPU2NoZWR1bGVPdmVybGFwEiAKHFNDSEVEVUxFX09WRVJMQVBfVU5TUEVDSUZJRUQQABIaChZTQ0hFRFVMRV9PVkVSTEFQX0FMTE9XEAESGQoVU0NIRURVTEVfT1ZFUkxBUF9XQUlUEAISGQoVU0NIRURVTEVfT1ZFUkxBUF9TS0lQEAMyzAkKDEFkbWluU2VydmljZRJNCgpQYXVzZVF1ZXVlEh4ucXVldWVib3gudjEuUGF1c2VRdWV1ZVJlcXVlc3QaHy5xdWV1ZWJveC52MS5QYXVzZVF1ZXVlUmVzcG9uc2USUAoLUmVzdW1lUXVldWUSHy5xdWV1ZWJveC52MS5SZXN1bWVRdWV1ZVJlcXVlc3QaIC5xdWV1ZWJveC52MS5SZXN1bWVRdWV1ZVJlc3BvbnNlElYKDUdldFF1ZXVlU3RhdHMSIS5xdWV1ZWJveC52MS5HZXRRdWV1ZVN0YXRzUmVxdWVzdBoiLnF1ZXVlYm94LnYxLkdldFF1ZXVlU3RhdHNSZXNwb25zZRJTCgxMaXN0TWVzc2FnZXMSIC5xdWV1ZWJveC52MS5MaXN0TWVzc2FnZXNSZXF1ZXN0GiEucXVldWVib3gudjEuTGlzdE1lc3NhZ2VzUmVzcG9uc2USXAoPUmVkcml2ZU1lc3NhZ2VzEiMucXVldWVib3gudjEuUmVkcml2ZU1lc3NhZ2VzUmVxdWVzdBokLnF1ZXVlYm94LnYxLlJlZHJpdmVNZXNzYWdlc1Jlc3BvbnNlElYKDVB1cmdlTWVzc2FnZXMSIS5xdWV1ZWJveC52MS5QdXJnZU1lc3NhZ2VzUmVxdWVzdBoiLnF1ZXVlYm94LnYxLlB1cmdlTWVzc2FnZXNSZXNwb25zZRJWCg1MaXN0U2NoZWR1bGVzEiEucXVldWVib3gudjEuTGlzdFNjaGVkdWxlc1JlcXVlc3QaIi5xdWV1ZWJveC52MS5MaXN0U2NoZWR1bGVzUmVzcG9uc2USUAoLR2V0U2NoZWR1bGUSHy5xdWV1ZWJveC52MS5HZXRTY2hlZHVsZVJlcXVlc3QaIC5xdWV1ZWJveC52MS5HZXRTY2hlZHVsZVJlc3BvbnNlElAKC1B1dFNjaGVkdWxlEh8ucXVldWVib3gudjEuUHV0U2NoZWR1bGVSZXF1ZXN0GiAucXVldWVib3gudjEuUHV0U2NoZWR1bGVSZXNwb25zZRJZCg5EZWxldGVTY2hlZHVsZRIiLnF1ZXVlYm94LnYxLkRlbGV0ZVNjaGVkdWxlUmVxdWVzdBojLnF1ZXVlYm94LnYxLkRlbGV0ZVNjaGVkdWxlUmVzcG9uc2USVgoNUGF1c2VTY2hlZHVsZRIhLnF1ZXVlYm94LnYxLlBhdXNlU2NoZWR1bGVSZXF1ZXN0GiIucXVldWVib3gudjEuUGF1c2VTY2hlZHVsZVJlc3BvbnNlElkKDlJlc3VtZVNjaGVkdWxlEiIucXVldWVib3gudjEuUmVzdW1lU2NoZWR1bGVSZXF1ZXN0GiMucXVldWVib3gudjEuUmVzdW1lU2NoZWR1bGVSZXNwb25zZRJQCgtSdW5TY2hlZHVsZRIfLnF1ZXVlYm94LnYxLlJ1blNjaGVkdWxlUmVxdWVzdBogLnF1ZXVlYm94LnYxLlJ1blNjaGVkdWxlUmVzcG9uc2USXAoPUHJldmlld1NjaGVkdWxlEiMucXVldWVib3gudjEuUHJldmlld1NjaGVkdWxlUmVxdWVzdBokLnF1ZXVlYm94LnYxLlByZXZpZXdTY2hlZHVsZVJlc3BvbnNlQloKD2Rldi5xdWV1ZWJveC52MVABWjdnaXRodWIuY29tL3F1ZXVlYm94L3F1ZXVlYm94L2dlbi9xdWV1ZWJveC92MTtxdWV1ZWJveHYxqgILUXVldWVCb3guVjFiBnByb3RvMw", [file_google_protobuf_timestamp, file_queuebox_v1_message]);
 
 /**
  * @generated from message queuebox.v1.RetryPolicy
@@ -380,6 +380,414 @@ export const GetQueueStatsResponseSchema: GenMessage<GetQueueStatsResponse> = /*
   messageDesc(file_queuebox_v1_admin_service, 8);
 
 /**
+ * @generated from message queuebox.v1.ListMessagesRequest
+ */
+export type ListMessagesRequest = Message<"queuebox.v1.ListMessagesRequest"> & {
+  /**
+   * @generated from field: string queue = 1;
+   */
+  queue: string;
+
+  /**
+   * @generated from field: queuebox.v1.MessageFilter filter = 2;
+   */
+  filter?: MessageFilter | undefined;
+
+  /**
+   * @generated from field: bool include_payload = 3;
+   */
+  includePayload: boolean;
+
+  /**
+   * @generated from field: int32 page_size = 4;
+   */
+  pageSize: number;
+
+  /**
+   * @generated from field: string page_token = 5;
+   */
+  pageToken: string;
+
+  /**
+   * @generated from field: bool include_preview = 6;
+   */
+  includePreview: boolean;
+};
+
+/**
+ * Describes the message queuebox.v1.ListMessagesRequest.
+ * Use `create(ListMessagesRequestSchema)` to create a new message.
+ */
+export const ListMessagesRequestSchema: GenMessage<ListMessagesRequest> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 9);
+
+/**
+ * @generated from message queuebox.v1.MessageFilter
+ */
+export type MessageFilter = Message<"queuebox.v1.MessageFilter"> & {
+  /**
+   * @generated from field: repeated queuebox.v1.MessageState states = 1;
+   */
+  states: MessageState[];
+
+  /**
+   * @generated from field: optional string ordering_key = 2;
+   */
+  orderingKey?: string | undefined;
+
+  /**
+   * @generated from field: repeated queuebox.v1.DeadReason dead_reasons = 3;
+   */
+  deadReasons: DeadReason[];
+
+  /**
+   * @generated from field: optional string error_contains = 4;
+   */
+  errorContains?: string | undefined;
+
+  /**
+   * @generated from field: google.protobuf.Timestamp min_create_time = 5;
+   */
+  minCreateTime?: Timestamp | undefined;
+
+  /**
+   * @generated from field: google.protobuf.Timestamp max_create_time = 6;
+   */
+  maxCreateTime?: Timestamp | undefined;
+
+  /**
+   * @generated from field: optional string worker_id = 7;
+   */
+  workerId?: string | undefined;
+
+  /**
+   * @generated from field: repeated string message_ids = 8;
+   */
+  messageIds: string[];
+
+  /**
+   * @generated from field: repeated string reason_codes = 9;
+   */
+  reasonCodes: string[];
+
+  /**
+   * @generated from field: map<string, string> attributes = 10;
+   */
+  attributes: { [key: string]: string };
+
+  /**
+   * @generated from field: optional string group_key = 11;
+   */
+  groupKey?: string | undefined;
+
+  /**
+   * @generated from field: repeated queuebox.v1.MessageStatus statuses = 12;
+   */
+  statuses: MessageStatus[];
+
+  /**
+   * @generated from field: google.protobuf.Timestamp min_finish_time = 13;
+   */
+  minFinishTime?: Timestamp | undefined;
+
+  /**
+   * @generated from field: google.protobuf.Timestamp max_finish_time = 14;
+   */
+  maxFinishTime?: Timestamp | undefined;
+
+  /**
+   * @generated from field: optional string task = 15;
+   */
+  task?: string | undefined;
+
+  /**
+   * @generated from field: optional string error_group = 16;
+   */
+  errorGroup?: string | undefined;
+
+  /**
+   * @generated from field: optional string payload_contains = 17;
+   */
+  payloadContains?: string | undefined;
+
+  /**
+   * @generated from field: optional string search = 18;
+   */
+  search?: string | undefined;
+
+  /**
+   * @generated from field: bool search_payload = 19;
+   */
+  searchPayload: boolean;
+
+  /**
+   * @generated from field: optional string batch_key = 20;
+   */
+  batchKey?: string | undefined;
+
+  /**
+   * @generated from field: optional string batch_queue = 21;
+   */
+  batchQueue?: string | undefined;
+
+  /**
+   * @generated from field: optional string after_batch = 22;
+   */
+  afterBatch?: string | undefined;
+};
+
+/**
+ * Describes the message queuebox.v1.MessageFilter.
+ * Use `create(MessageFilterSchema)` to create a new message.
+ */
+export const MessageFilterSchema: GenMessage<MessageFilter> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 10);
+
+/**
+ * @generated from message queuebox.v1.ListMessagesResponse
+ */
+export type ListMessagesResponse = Message<"queuebox.v1.ListMessagesResponse"> & {
+  /**
+   * @generated from field: repeated queuebox.v1.Message messages = 1;
+   */
+  messages: Message$1[];
+
+  /**
+   * @generated from field: string next_page_token = 2;
+   */
+  nextPageToken: string;
+};
+
+/**
+ * Describes the message queuebox.v1.ListMessagesResponse.
+ * Use `create(ListMessagesResponseSchema)` to create a new message.
+ */
+export const ListMessagesResponseSchema: GenMessage<ListMessagesResponse> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 11);
+
+/**
+ * @generated from message queuebox.v1.RunReport
+ */
+export type RunReport = Message<"queuebox.v1.RunReport"> & {
+  /**
+   * @generated from field: int64 message_count = 1;
+   */
+  messageCount: bigint;
+
+  /**
+   * @generated from field: repeated queuebox.v1.SkippedMessages skipped = 2;
+   */
+  skipped: SkippedMessages[];
+
+  /**
+   * @generated from field: double fraction_done = 3;
+   */
+  fractionDone: number;
+
+  /**
+   * @generated from field: repeated queuebox.v1.Message sample = 4;
+   */
+  sample: Message$1[];
+
+  /**
+   * @generated from field: bool limit_reached = 5;
+   */
+  limitReached: boolean;
+};
+
+/**
+ * Describes the message queuebox.v1.RunReport.
+ * Use `create(RunReportSchema)` to create a new message.
+ */
+export const RunReportSchema: GenMessage<RunReport> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 12);
+
+/**
+ * @generated from message queuebox.v1.SkippedMessages
+ */
+export type SkippedMessages = Message<"queuebox.v1.SkippedMessages"> & {
+  /**
+   * @generated from field: queuebox.v1.SkipReason reason = 1;
+   */
+  reason: SkipReason;
+
+  /**
+   * @generated from field: int64 message_count = 2;
+   */
+  messageCount: bigint;
+
+  /**
+   * @generated from field: repeated string message_ids = 3;
+   */
+  messageIds: string[];
+};
+
+/**
+ * Describes the message queuebox.v1.SkippedMessages.
+ * Use `create(SkippedMessagesSchema)` to create a new message.
+ */
+export const SkippedMessagesSchema: GenMessage<SkippedMessages> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 13);
+
+/**
+ * @generated from message queuebox.v1.RedriveMessagesRequest
+ */
+export type RedriveMessagesRequest = Message<"queuebox.v1.RedriveMessagesRequest"> & {
+  /**
+   * @generated from field: string queue = 1;
+   */
+  queue: string;
+
+  /**
+   * @generated from field: queuebox.v1.MessageFilter filter = 2;
+   */
+  filter?: MessageFilter | undefined;
+
+  /**
+   * @generated from field: int32 max_messages = 3;
+   */
+  maxMessages: number;
+
+  /**
+   * @generated from field: bool dry_run = 4;
+   */
+  dryRun: boolean;
+
+  /**
+   * @generated from field: int64 spread_ms = 5;
+   */
+  spreadMs: bigint;
+
+  /**
+   * @generated from field: int32 max_attempts = 6;
+   */
+  maxAttempts: number;
+
+  /**
+   * @generated from field: string resume_token = 7;
+   */
+  resumeToken: string;
+
+  /**
+   * @generated from field: bool all = 8;
+   */
+  all: boolean;
+};
+
+/**
+ * Describes the message queuebox.v1.RedriveMessagesRequest.
+ * Use `create(RedriveMessagesRequestSchema)` to create a new message.
+ */
+export const RedriveMessagesRequestSchema: GenMessage<RedriveMessagesRequest> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 14);
+
+/**
+ * @generated from message queuebox.v1.RedriveMessagesResponse
+ */
+export type RedriveMessagesResponse = Message<"queuebox.v1.RedriveMessagesResponse"> & {
+  /**
+   * @generated from field: int64 message_count = 1;
+   */
+  messageCount: bigint;
+
+  /**
+   * @generated from field: bool more = 2;
+   */
+  more: boolean;
+
+  /**
+   * @generated from field: string resume_token = 3;
+   */
+  resumeToken: string;
+
+  /**
+   * @generated from field: queuebox.v1.RunReport report = 4;
+   */
+  report?: RunReport | undefined;
+};
+
+/**
+ * Describes the message queuebox.v1.RedriveMessagesResponse.
+ * Use `create(RedriveMessagesResponseSchema)` to create a new message.
+ */
+export const RedriveMessagesResponseSchema: GenMessage<RedriveMessagesResponse> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 15);
+
+/**
+ * @generated from message queuebox.v1.PurgeMessagesRequest
+ */
+export type PurgeMessagesRequest = Message<"queuebox.v1.PurgeMessagesRequest"> & {
+  /**
+   * @generated from field: string queue = 1;
+   */
+  queue: string;
+
+  /**
+   * @generated from field: queuebox.v1.MessageFilter filter = 2;
+   */
+  filter?: MessageFilter | undefined;
+
+  /**
+   * @generated from field: int32 max_messages = 3;
+   */
+  maxMessages: number;
+
+  /**
+   * @generated from field: bool dry_run = 4;
+   */
+  dryRun: boolean;
+
+  /**
+   * @generated from field: string resume_token = 5;
+   */
+  resumeToken: string;
+
+  /**
+   * @generated from field: bool all = 6;
+   */
+  all: boolean;
+};
+
+/**
+ * Describes the message queuebox.v1.PurgeMessagesRequest.
+ * Use `create(PurgeMessagesRequestSchema)` to create a new message.
+ */
+export const PurgeMessagesRequestSchema: GenMessage<PurgeMessagesRequest> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 16);
+
+/**
+ * @generated from message queuebox.v1.PurgeMessagesResponse
+ */
+export type PurgeMessagesResponse = Message<"queuebox.v1.PurgeMessagesResponse"> & {
+  /**
+   * @generated from field: int64 message_count = 1;
+   */
+  messageCount: bigint;
+
+  /**
+   * @generated from field: bool more = 2;
+   */
+  more: boolean;
+
+  /**
+   * @generated from field: string resume_token = 3;
+   */
+  resumeToken: string;
+
+  /**
+   * @generated from field: queuebox.v1.RunReport report = 4;
+   */
+  report?: RunReport | undefined;
+};
+
+/**
+ * Describes the message queuebox.v1.PurgeMessagesResponse.
+ * Use `create(PurgeMessagesResponseSchema)` to create a new message.
+ */
+export const PurgeMessagesResponseSchema: GenMessage<PurgeMessagesResponse> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_admin_service, 17);
+
+/**
  * @generated from message queuebox.v1.ListSchedulesRequest
  */
 export type ListSchedulesRequest = Message<"queuebox.v1.ListSchedulesRequest"> & {
@@ -404,7 +812,7 @@ export type ListSchedulesRequest = Message<"queuebox.v1.ListSchedulesRequest"> &
  * Use `create(ListSchedulesRequestSchema)` to create a new message.
  */
 export const ListSchedulesRequestSchema: GenMessage<ListSchedulesRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 9);
+  messageDesc(file_queuebox_v1_admin_service, 18);
 
 /**
  * @generated from message queuebox.v1.ListSchedulesResponse
@@ -426,7 +834,7 @@ export type ListSchedulesResponse = Message<"queuebox.v1.ListSchedulesResponse">
  * Use `create(ListSchedulesResponseSchema)` to create a new message.
  */
 export const ListSchedulesResponseSchema: GenMessage<ListSchedulesResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 10);
+  messageDesc(file_queuebox_v1_admin_service, 19);
 
 /**
  * @generated from message queuebox.v1.Schedule
@@ -533,7 +941,7 @@ export type Schedule = Message<"queuebox.v1.Schedule"> & {
  * Use `create(ScheduleSchema)` to create a new message.
  */
 export const ScheduleSchema: GenMessage<Schedule> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 11);
+  messageDesc(file_queuebox_v1_admin_service, 20);
 
 /**
  * @generated from message queuebox.v1.GetScheduleRequest
@@ -560,7 +968,7 @@ export type GetScheduleRequest = Message<"queuebox.v1.GetScheduleRequest"> & {
  * Use `create(GetScheduleRequestSchema)` to create a new message.
  */
 export const GetScheduleRequestSchema: GenMessage<GetScheduleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 12);
+  messageDesc(file_queuebox_v1_admin_service, 21);
 
 /**
  * @generated from message queuebox.v1.GetScheduleResponse
@@ -577,7 +985,7 @@ export type GetScheduleResponse = Message<"queuebox.v1.GetScheduleResponse"> & {
  * Use `create(GetScheduleResponseSchema)` to create a new message.
  */
 export const GetScheduleResponseSchema: GenMessage<GetScheduleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 13);
+  messageDesc(file_queuebox_v1_admin_service, 22);
 
 /**
  * @generated from message queuebox.v1.PutScheduleRequest
@@ -594,7 +1002,7 @@ export type PutScheduleRequest = Message<"queuebox.v1.PutScheduleRequest"> & {
  * Use `create(PutScheduleRequestSchema)` to create a new message.
  */
 export const PutScheduleRequestSchema: GenMessage<PutScheduleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 14);
+  messageDesc(file_queuebox_v1_admin_service, 23);
 
 /**
  * @generated from message queuebox.v1.PutScheduleResponse
@@ -611,7 +1019,7 @@ export type PutScheduleResponse = Message<"queuebox.v1.PutScheduleResponse"> & {
  * Use `create(PutScheduleResponseSchema)` to create a new message.
  */
 export const PutScheduleResponseSchema: GenMessage<PutScheduleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 15);
+  messageDesc(file_queuebox_v1_admin_service, 24);
 
 /**
  * @generated from message queuebox.v1.DeleteScheduleRequest
@@ -633,7 +1041,7 @@ export type DeleteScheduleRequest = Message<"queuebox.v1.DeleteScheduleRequest">
  * Use `create(DeleteScheduleRequestSchema)` to create a new message.
  */
 export const DeleteScheduleRequestSchema: GenMessage<DeleteScheduleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 16);
+  messageDesc(file_queuebox_v1_admin_service, 25);
 
 /**
  * @generated from message queuebox.v1.DeleteScheduleResponse
@@ -650,7 +1058,7 @@ export type DeleteScheduleResponse = Message<"queuebox.v1.DeleteScheduleResponse
  * Use `create(DeleteScheduleResponseSchema)` to create a new message.
  */
 export const DeleteScheduleResponseSchema: GenMessage<DeleteScheduleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 17);
+  messageDesc(file_queuebox_v1_admin_service, 26);
 
 /**
  * @generated from message queuebox.v1.PauseScheduleRequest
@@ -672,7 +1080,7 @@ export type PauseScheduleRequest = Message<"queuebox.v1.PauseScheduleRequest"> &
  * Use `create(PauseScheduleRequestSchema)` to create a new message.
  */
 export const PauseScheduleRequestSchema: GenMessage<PauseScheduleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 18);
+  messageDesc(file_queuebox_v1_admin_service, 27);
 
 /**
  * @generated from message queuebox.v1.PauseScheduleResponse
@@ -689,7 +1097,7 @@ export type PauseScheduleResponse = Message<"queuebox.v1.PauseScheduleResponse">
  * Use `create(PauseScheduleResponseSchema)` to create a new message.
  */
 export const PauseScheduleResponseSchema: GenMessage<PauseScheduleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 19);
+  messageDesc(file_queuebox_v1_admin_service, 28);
 
 /**
  * @generated from message queuebox.v1.ResumeScheduleRequest
@@ -711,7 +1119,7 @@ export type ResumeScheduleRequest = Message<"queuebox.v1.ResumeScheduleRequest">
  * Use `create(ResumeScheduleRequestSchema)` to create a new message.
  */
 export const ResumeScheduleRequestSchema: GenMessage<ResumeScheduleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 20);
+  messageDesc(file_queuebox_v1_admin_service, 29);
 
 /**
  * @generated from message queuebox.v1.ResumeScheduleResponse
@@ -728,7 +1136,7 @@ export type ResumeScheduleResponse = Message<"queuebox.v1.ResumeScheduleResponse
  * Use `create(ResumeScheduleResponseSchema)` to create a new message.
  */
 export const ResumeScheduleResponseSchema: GenMessage<ResumeScheduleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 21);
+  messageDesc(file_queuebox_v1_admin_service, 30);
 
 /**
  * @generated from message queuebox.v1.RunScheduleRequest
@@ -755,7 +1163,7 @@ export type RunScheduleRequest = Message<"queuebox.v1.RunScheduleRequest"> & {
  * Use `create(RunScheduleRequestSchema)` to create a new message.
  */
 export const RunScheduleRequestSchema: GenMessage<RunScheduleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 22);
+  messageDesc(file_queuebox_v1_admin_service, 31);
 
 /**
  * @generated from message queuebox.v1.RunScheduleResponse
@@ -772,7 +1180,7 @@ export type RunScheduleResponse = Message<"queuebox.v1.RunScheduleResponse"> & {
  * Use `create(RunScheduleResponseSchema)` to create a new message.
  */
 export const RunScheduleResponseSchema: GenMessage<RunScheduleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 23);
+  messageDesc(file_queuebox_v1_admin_service, 32);
 
 /**
  * @generated from message queuebox.v1.PreviewScheduleRequest
@@ -794,7 +1202,7 @@ export type PreviewScheduleRequest = Message<"queuebox.v1.PreviewScheduleRequest
  * Use `create(PreviewScheduleRequestSchema)` to create a new message.
  */
 export const PreviewScheduleRequestSchema: GenMessage<PreviewScheduleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 24);
+  messageDesc(file_queuebox_v1_admin_service, 33);
 
 /**
  * @generated from message queuebox.v1.PreviewScheduleResponse
@@ -811,7 +1219,7 @@ export type PreviewScheduleResponse = Message<"queuebox.v1.PreviewScheduleRespon
  * Use `create(PreviewScheduleResponseSchema)` to create a new message.
  */
 export const PreviewScheduleResponseSchema: GenMessage<PreviewScheduleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_admin_service, 25);
+  messageDesc(file_queuebox_v1_admin_service, 34);
 
 /**
  * @generated from enum queuebox.v1.OrderingMode
@@ -876,6 +1284,67 @@ export const SettingOwnerSchema: GenEnum<SettingOwner> = /*@__PURE__*/
   enumDesc(file_queuebox_v1_admin_service, 1);
 
 /**
+ * @generated from enum queuebox.v1.SkipReason
+ */
+export enum SkipReason {
+  /**
+   * @generated from enum value: SKIP_REASON_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * @generated from enum value: SKIP_REASON_LOCKED = 1;
+   */
+  LOCKED = 1,
+
+  /**
+   * @generated from enum value: SKIP_REASON_CHANGED = 2;
+   */
+  CHANGED = 2,
+
+  /**
+   * @generated from enum value: SKIP_REASON_CLAIMED = 3;
+   */
+  CLAIMED = 3,
+
+  /**
+   * @generated from enum value: SKIP_REASON_STOP_REQUESTED = 4;
+   */
+  STOP_REQUESTED = 4,
+
+  /**
+   * @generated from enum value: SKIP_REASON_ALREADY_DUE = 5;
+   */
+  ALREADY_DUE = 5,
+
+  /**
+   * @generated from enum value: SKIP_REASON_DUE_LATER = 6;
+   */
+  DUE_LATER = 6,
+
+  /**
+   * @generated from enum value: SKIP_REASON_WOULD_EXPIRE = 7;
+   */
+  WOULD_EXPIRE = 7,
+
+  /**
+   * @generated from enum value: SKIP_REASON_CALLBACK = 8;
+   */
+  CALLBACK = 8,
+
+  /**
+   * @generated from enum value: SKIP_REASON_OBSOLETE = 9;
+   */
+  OBSOLETE = 9,
+}
+
+/**
+ * Describes the enum queuebox.v1.SkipReason.
+ */
+export const SkipReasonSchema: GenEnum<SkipReason> = /*@__PURE__*/
+  enumDesc(file_queuebox_v1_admin_service, 2);
+
+/**
  * @generated from enum queuebox.v1.ScheduleMissed
  */
 export enum ScheduleMissed {
@@ -899,7 +1368,7 @@ export enum ScheduleMissed {
  * Describes the enum queuebox.v1.ScheduleMissed.
  */
 export const ScheduleMissedSchema: GenEnum<ScheduleMissed> = /*@__PURE__*/
-  enumDesc(file_queuebox_v1_admin_service, 2);
+  enumDesc(file_queuebox_v1_admin_service, 3);
 
 /**
  * @generated from enum queuebox.v1.ScheduleOverlap
@@ -930,7 +1399,7 @@ export enum ScheduleOverlap {
  * Describes the enum queuebox.v1.ScheduleOverlap.
  */
 export const ScheduleOverlapSchema: GenEnum<ScheduleOverlap> = /*@__PURE__*/
-  enumDesc(file_queuebox_v1_admin_service, 3);
+  enumDesc(file_queuebox_v1_admin_service, 4);
 
 /**
  * @generated from service queuebox.v1.AdminService
@@ -959,6 +1428,30 @@ export const AdminService: GenService<{
     methodKind: "unary";
     input: typeof GetQueueStatsRequestSchema;
     output: typeof GetQueueStatsResponseSchema;
+  },
+  /**
+   * @generated from rpc queuebox.v1.AdminService.ListMessages
+   */
+  listMessages: {
+    methodKind: "unary";
+    input: typeof ListMessagesRequestSchema;
+    output: typeof ListMessagesResponseSchema;
+  },
+  /**
+   * @generated from rpc queuebox.v1.AdminService.RedriveMessages
+   */
+  redriveMessages: {
+    methodKind: "unary";
+    input: typeof RedriveMessagesRequestSchema;
+    output: typeof RedriveMessagesResponseSchema;
+  },
+  /**
+   * @generated from rpc queuebox.v1.AdminService.PurgeMessages
+   */
+  purgeMessages: {
+    methodKind: "unary";
+    input: typeof PurgeMessagesRequestSchema;
+    output: typeof PurgeMessagesResponseSchema;
   },
   /**
    * @generated from rpc queuebox.v1.AdminService.ListSchedules
