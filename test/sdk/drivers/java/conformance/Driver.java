@@ -6,6 +6,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.StreamReadConstraints;
+import com.fasterxml.jackson.core.type.TypeReference;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.google.common.util.concurrent.Uninterruptibles;
@@ -16,7 +17,10 @@ import dev.queuebox.Codec;
 import dev.queuebox.Enqueued;
 import dev.queuebox.Job;
 import dev.queuebox.JobQueue;
+import dev.queuebox.ListOptions;
+import dev.queuebox.ListedMessage;
 import dev.queuebox.Member;
+import dev.queuebox.MessageStatus;
 import dev.queuebox.NewMessage;
 import dev.queuebox.QueueBox;
 import dev.queuebox.QueueBoxException;
@@ -24,8 +28,10 @@ import dev.queuebox.QueueSettings;
 import dev.queuebox.QueueStats;
 import dev.queuebox.RejectException;
 import dev.queuebox.RetryAfterException;
+import dev.queuebox.RetryPolicy;
 import dev.queuebox.Schedule;
 import dev.queuebox.ScheduleOptions;
+import dev.queuebox.Selection;
 import dev.queuebox.SnoozeException;
 import dev.queuebox.Worker;
 import io.opentelemetry.api.trace.Span;
@@ -175,6 +181,9 @@ public final class Driver {
       }
       case "pause" -> queue(c, "queue").pause();
       case "resume" -> queue(c, "queue").resume();
+      case "messages" -> {
+        return messages(c);
+      }
       case "schedule" -> {
         return schedule(c);
       }
@@ -233,6 +242,62 @@ public final class Driver {
     }
     database = c.get("database");
     client = builder.connect();
+  }
+
+  private Object messages(JsonNode c) {
+    var queue = target(c, c);
+    var selection = selection(c.path("selection"));
+    return switch (text(c, "action")) {
+      case "redrive" -> Map.of("count", queue.redrive(selection));
+      case "purge" -> Map.of("count", queue.purge(selection));
+      default -> {
+        var options = new ListOptions().selection(selection);
+        option(c, "limit", v -> options.limit(v.asInt()));
+        option(c, "page_token", v -> options.pageToken(v.asText()));
+        option(c, "include_data", v -> options.includeData(v.asBoolean()));
+
+        var page = queue.listMessages(options);
+        var listed = page.messages().stream().map(Driver::listed).toList();
+        yield Map.of("messages", listed, "next_page_token", page.nextPageToken());
+      }
+    };
+  }
+
+  private static Selection selection(JsonNode s) {
+    var selection = new Selection();
+    var stringMap = new TypeReference<Map<String, String>>() {};
+    option(s, "ids", v -> selection.ids(JSON.convertValue(v, String[].class)));
+    option(s, "statuses", v -> selection.statuses(JSON.convertValue(v, MessageStatus[].class)));
+    option(s, "ordering_key", v -> selection.orderingKey(v.asText()));
+    option(s, "group_key", v -> selection.groupKey(v.asText()));
+    option(s, "attributes", v -> selection.attributes(JSON.convertValue(v, stringMap)));
+    return s.path("all").asBoolean() ? selection.all() : selection;
+  }
+
+  private static Object listed(ListedMessage<Object> message) {
+    var fields =
+        JSON.createObjectNode()
+            .put("id", message.id())
+            .put("task", message.task())
+            .put("status", message.status().name())
+            .put("attempt", message.attempt())
+            .put("dead_reason", message.deadReason())
+            .put("reason_code", message.reasonCode())
+            .put("last_error", message.lastError())
+            .put("progress", message.progress())
+            .put("idempotency_key", message.idempotencyKey())
+            .put("ordering_key", message.orderingKey())
+            .put("group_key", message.groupKey())
+            .putPOJO("attributes", message.attributes())
+            .put("create_time_ms", epochMillis(message.createTime()))
+            .put("available_time_ms", epochMillis(message.availableTime()))
+            .put("claim_time_ms", epochMillis(message.claimTime()))
+            .put("finish_time_ms", epochMillis(message.finishTime()));
+    try {
+      return fields.putPOJO("data", message.data());
+    } catch (QueueBoxException e) {
+      return fields.put("data_failed", true);
+    }
   }
 
   private Object batch(JsonNode c) throws IOException {
@@ -338,6 +403,9 @@ public final class Driver {
     option(c, "lease_ms", v -> worker.lease(millis(v)));
     option(c, "timeout_ms", v -> worker.handlerTimeout(millis(v)));
     option(c, "stop_timeout_ms", v -> worker.stopTimeout(millis(v)));
+    if (c.path("middleware").asBoolean()) {
+      worker.use(Driver::classify);
+    }
     for (JsonNode q : c.get("queues")) {
       var queue = queue(q, "name");
       worker.concurrency(queue, q.path("concurrency").asInt(1));
@@ -352,6 +420,7 @@ public final class Driver {
             q.path("task_timeouts_ms"),
             task.asText(),
             v -> worker.handlerTimeout(target, millis(v)));
+        option(q.path("task_retries"), task.asText(), v -> worker.retryPolicy(target, policy(v)));
       }
     }
     if (c.path("background").asBoolean()) {
@@ -361,11 +430,41 @@ public final class Driver {
     }
   }
 
+  private static RetryPolicy policy(JsonNode p) {
+    var policy = new RetryPolicy();
+    option(p, "max_attempts", v -> policy.maxAttempts(v.asInt()));
+    option(p, "min_backoff_ms", v -> policy.minBackoff(millis(v)));
+    option(p, "max_backoff_ms", v -> policy.maxBackoff(millis(v)));
+    return policy;
+  }
+
+  /** Reports the outcome that a handler chose, and gives an ordinary error another outcome. */
+  private static Object classify(Job<?> job, Callable<Object> next) {
+    try {
+      return next.call();
+    } catch (SnoozeException e) {
+      event("recognized", job, Map.of("name", "snooze"));
+      throw e;
+    } catch (RejectException e) {
+      event("recognized", job, Map.of("name", "reject"));
+      throw e;
+    } catch (RetryAfterException e) {
+      event("recognized", job, Map.of("name", "retry_after"));
+      throw e;
+    } catch (Exception e) {
+      if (job.maxAttempts() > 0 && job.attempt() >= job.maxAttempts()) {
+        throw new RejectException("wrapped", "wrapped", e);
+      }
+      throw new RetryAfterException(Duration.ofMinutes(1), "wrapped", e);
+    }
+  }
+
   private void handle(JobQueue<Object, Object> queue, JsonNode q, Map<String, ?> details) {
     worker.handle(
         queue,
         job -> {
           var started = new HashMap<String, Object>(details);
+          started.put("max_attempts", job.maxAttempts());
           started.put("context", MDC.get("context"));
           started.put("group_key", job.groupKey());
           started.put("batch_key", job.batchKey());

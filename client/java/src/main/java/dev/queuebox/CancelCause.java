@@ -6,9 +6,7 @@ public enum CancelCause {
   LOST,
   /** A producer or an operator cancelled the message. Returning still completes it. */
   CANCELLED,
-  /**
-   * The handler timeout elapsed. The message is retried, and the handler's outcome is discarded.
-   */
+  /** The handler timeout elapsed. The attempt fails, and the handler's outcome is discarded. */
   TIMEOUT,
   /** The worker is stopping. Throwing releases the message without counting the attempt. */
   SHUTDOWN

@@ -18,7 +18,7 @@ public final class Claim<T, R> extends Job<T> {
   private final JobQueue<T, R> source;
 
   Claim(JobQueue<T, R> source, Lease lease, T data) {
-    super(lease, data);
+    super(lease, data, Retries.NONE);
     this.source = source;
   }
 

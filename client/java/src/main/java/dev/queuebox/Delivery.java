@@ -19,6 +19,7 @@ final class Delivery implements Runnable {
   final Route<?, ?> route;
   final Lease lease;
   private final long timeoutMs;
+  private final Retries retries;
   private final Poller poller;
   private final AtomicBoolean decided = new AtomicBoolean();
   final CompletableFuture<Void> settled = new CompletableFuture<>();
@@ -34,11 +35,18 @@ final class Delivery implements Runnable {
   volatile Thread thread;
 
   /** The route is null if the worker has no handler for the message. */
-  Delivery(QueueBox client, Route<?, ?> route, Lease lease, long timeoutMs, Poller poller) {
+  Delivery(
+      QueueBox client,
+      Route<?, ?> route,
+      Lease lease,
+      long timeoutMs,
+      Retries retries,
+      Poller poller) {
     this.client = client;
     this.route = route;
     this.lease = lease;
     this.timeoutMs = timeoutMs;
+    this.retries = retries;
     this.poller = poller;
   }
 
@@ -67,7 +75,7 @@ final class Delivery implements Runnable {
       try (var span = client.tracing.startProcess(lease.message)) {
         running = true;
         long began = System.nanoTime();
-        Route.Result result = route.invoke(lease);
+        Route.Result result = route.invoke(lease, retries);
         poller.gather.handlerNanos = System.nanoTime() - began;
         running = false;
         client.running.remove(lease.id());
@@ -102,7 +110,7 @@ final class Delivery implements Runnable {
     if (Threads.now() - startTime >= timeoutMs && decide()) {
       String text = "handler timed out after " + timeoutMs + " ms";
       lease.signal.raise(CancelCause.TIMEOUT);
-      settle(new Settlement.Retry(text, null));
+      settle(retries.apply(lease, new Settlement.Retry(text, null)));
       log.warn("{} for {}; it keeps its slot until it returns", text, lease);
     }
   }
@@ -151,7 +159,8 @@ final class Delivery implements Runnable {
   }
 
   private void logFailure(Route.Result result) {
-    if (result.settlement() instanceof Settlement.DeadLetter dead) {
+    boolean exhausted = result.settlement().exhausted();
+    if (result.settlement() instanceof Settlement.DeadLetter dead && !exhausted) {
       log.atLevel(Settlement.INVALID_FOLLOW_UP.equals(dead.reasonCode()) ? Level.ERROR : Level.WARN)
           .log(
               "dead-lettering {} with reason code {}; see its last error",
@@ -160,13 +169,15 @@ final class Delivery implements Runnable {
     } else if (result.failure() instanceof DecodeException) {
       log.warn("cannot decode {}; see its last error", lease);
     } else if (result.failure() != null
-        && result.settlement() instanceof Settlement.Retry
+        && (exhausted || result.settlement() instanceof Settlement.Retry)
         && lease.signal.cause() == null) {
+      String subject =
+          exhausted ? lease + " with " + Settlement.ATTEMPTS_EXHAUSTED : lease.toString();
       try {
-        log.warn("handler failed for {}", lease, result.failure());
+        log.warn("handler failed for {}", subject, result.failure());
       } catch (Throwable e) {
         // The logger calls the exception's own methods, which can fail.
-        log.warn("handler failed for {}: {}", lease, result.failure().getClass().getName());
+        log.warn("handler failed for {}: {}", subject, result.failure().getClass().getName());
       }
     }
   }

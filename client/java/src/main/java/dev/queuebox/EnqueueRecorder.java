@@ -4,6 +4,8 @@ import dev.queuebox.v1.BatchEnqueueRequest;
 import dev.queuebox.v1.BatchEnqueueResponse;
 import dev.queuebox.v1.DeclareQueueRequest;
 import dev.queuebox.v1.DeclareQueueResponse;
+import dev.queuebox.v1.DeleteScheduleRequest;
+import dev.queuebox.v1.DeleteScheduleResponse;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
 import dev.queuebox.v1.PutScheduleRequest;
@@ -69,6 +71,8 @@ final class EnqueueRecorder implements ClientInterceptor {
         } else if (request instanceof PutScheduleRequest put) {
           var response = PutScheduleResponse.newBuilder().setSchedule(put.getSchedule());
           listener.onMessage((A) response.build());
+        } else if (request instanceof DeleteScheduleRequest) {
+          listener.onMessage((A) DeleteScheduleResponse.getDefaultInstance());
         } else if (request instanceof RenewRequest) {
           listener.onMessage((A) RenewResponse.getDefaultInstance());
         } else {

@@ -20,10 +20,12 @@ public sealed class Job<T> permits Claim {
   final Lease lease;
   final List<EnqueueRequest> followUps = new CopyOnWriteArrayList<>();
   private final T data;
+  private final int maxAttempts;
 
-  Job(Lease lease, T data) {
+  Job(Lease lease, T data, Retries retries) {
     this.lease = lease;
     this.data = data;
+    maxAttempts = retries.maxAttempts(lease);
   }
 
   /** Returns the decoded payload. */
@@ -51,9 +53,12 @@ public sealed class Job<T> permits Claim {
     return lease.message.getAttempt();
   }
 
-  /** Returns the maximum number of attempts, or 0 if it is unlimited. */
+  /**
+   * Returns the maximum number of attempts, or 0 if it is unlimited. In a handler with a {@link
+   * RetryPolicy}, it is the smaller of the message's limit and the policy's.
+   */
   public int maxAttempts() {
-    return lease.message.getMaxAttempts();
+    return maxAttempts;
   }
 
   /** Returns the priority. */

@@ -44,6 +44,7 @@ public final class JobQueue<T, R> {
   private final Runnable enqueueCheck;
   private final Schedules schedules;
   private final Batches batches;
+  private final Messages messages;
   final Producer producer;
 
   /** Empty unless this object is a task. */
@@ -70,6 +71,7 @@ public final class JobQueue<T, R> {
     producer = new Producer(client.transport, client.tracing, name, client.generateKeys);
     batches = new Batches(producer);
     schedules = new Schedules(client.transport, name);
+    messages = new Messages(client.transport, name, task);
   }
 
   /** Returns the queue's name. */
@@ -254,8 +256,8 @@ public final class JobQueue<T, R> {
    * first in the transaction and outside any savepoint. A row lock then protects the claim until
    * the transaction ends. After a rollback, it can be called again.
    *
-   * <p>Commit before the handler returns. The worker ignores the handler's return value, and
-   * retries the message if the transaction was not committed.
+   * <p>Commit before the handler returns. The worker ignores the handler's return value, and fails
+   * the attempt if the transaction was not committed.
    *
    * @param transaction a connection to the server's database, with auto-commit off
    * @param result the result to store, or null for none
@@ -334,7 +336,10 @@ public final class JobQueue<T, R> {
     return schedules.list();
   }
 
-  /** Deletes a schedule and keeps its messages, or fails with {@code SCHEDULE_NOT_FOUND}. */
+  /**
+   * Deletes a schedule and keeps its messages. It succeeds if there is no such schedule or queue,
+   * so it is safe to call at every start.
+   */
   public void deleteSchedule(String name) {
     schedules.delete(name);
   }
@@ -397,6 +402,39 @@ public final class JobQueue<T, R> {
   public void resume() {
     var request = ResumeQueueRequest.newBuilder().setQueue(wholeQueue()).build();
     client.transport.callWithRetries(AdminServiceGrpc.getResumeQueueMethod(), request, true);
+  }
+
+  /**
+   * Returns a page of the messages of a task, or of a queue and all its tasks. It needs the
+   * observer role. A page can take several requests, each with its own deadline.
+   *
+   * @throws QueueBoxException with the reason {@code QUEUE_NOT_FOUND} if the queue does not exist
+   *     yet, or {@code INVALID_ARGUMENT} if this object is the task "*"
+   */
+  public MessagePage<T> listMessages(ListOptions options) {
+    return messages.list(Arguments.required("options", options), payloads);
+  }
+
+  /**
+   * Makes the selected dead letters pending again, and returns their number. It ignores the ID of a
+   * message that is missing or not dead. It needs the operator role, and either {@link
+   * Selection#all} or a condition other than statuses. Its scope and errors are those of {@link
+   * #listMessages}.
+   *
+   * <p>A large redrive takes several requests, each with its own deadline. After an error, some
+   * messages may have changed; call this method again for the rest.
+   */
+  public long redrive(Selection selection) {
+    return messages.redrive(selection);
+  }
+
+  /**
+   * Permanently deletes the selected messages, except claimed ones, and returns their number. It
+   * needs the admin role. The selection must have IDs or statuses, so that waiting messages are not
+   * deleted by accident. In other respects it is like {@link #redrive}.
+   */
+  public long purge(Selection selection) {
+    return messages.purge(selection);
   }
 
   /** Claims messages with the queue's default lease. */

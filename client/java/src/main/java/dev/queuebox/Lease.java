@@ -175,8 +175,9 @@ final class Lease {
       client.renewer.remove(this);
     }
 
-    // After a commit, the server refuses the worker's Retry. A span would show that as a failure.
-    boolean traced = !(transactional && settlement instanceof Settlement.Retry);
+    // After a commit, the server refuses the report of a rollback. A span would show a failure.
+    boolean failure = settlement instanceof Settlement.Retry || settlement.exhausted();
+    boolean traced = !(transactional && failure);
     try (var span =
         traced
             ? client.tracing.startSettle(settlement.operation(), message)

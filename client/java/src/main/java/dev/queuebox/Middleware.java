@@ -2,7 +2,13 @@ package dev.queuebox;
 
 import java.util.concurrent.Callable;
 
-/** Code that runs around every handler of a worker, on the handler's thread. */
+/**
+ * Code that runs around every handler of a worker, on the handler's thread.
+ *
+ * <p>To recognize the outcome that a handler chose, look for {@link SnoozeException}, {@link
+ * RejectException} or {@link RetryAfterException} in its exception and that exception's causes: the
+ * failure of a future arrives in an {@code ExecutionException}. The outermost of them decides.
+ */
 @FunctionalInterface
 public interface Middleware {
   /** Calls {@code next} and returns its result, or another value of the queue's result type. */

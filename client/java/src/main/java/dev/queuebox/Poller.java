@@ -41,6 +41,9 @@ final class Poller {
   /** The timeouts that replace the worker's, by the same names. */
   final Map<String, Long> timeoutsMs = new HashMap<>();
 
+  /** The retry policies, by the same names. */
+  final Map<String, Retries> retries = new HashMap<>();
+
   final Claimer claimer;
   final Gather gather = new Gather();
 
@@ -291,7 +294,8 @@ final class Poller {
     String task = lease.task();
     String name = task.isEmpty() || routes.containsKey(task) ? task : JobQueue.ANY_TASK;
     long timeoutMs = timeoutsMs.getOrDefault(name, worker.timeoutMs);
-    return new Delivery(client, routes.get(name), lease, timeoutMs, this);
+    Retries policy = retries.getOrDefault(name, Retries.NONE);
+    return new Delivery(client, routes.get(name), lease, timeoutMs, policy, this);
   }
 
   private void execute(Delivery delivery, int retries) {

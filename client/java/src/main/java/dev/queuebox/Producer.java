@@ -3,6 +3,7 @@ package dev.queuebox;
 import com.google.protobuf.ByteString;
 import dev.queuebox.v1.BatchEnqueueRequest;
 import dev.queuebox.v1.CancelRequest;
+import dev.queuebox.v1.DeadReason;
 import dev.queuebox.v1.DeclareQueueResponse;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
@@ -107,7 +108,7 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
         stateOf(response.getState()),
         response.getFinished(),
         decode.apply(response.getResult()),
-        deadReason(response),
+        deadReason(response.getDeadReason()),
         response.getReasonCode(),
         response.getLastError(),
         response.getProgress(),
@@ -127,8 +128,8 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
     }
   }
 
-  private static String deadReason(WaitMessageResponse response) {
-    return response.getDeadReason().name().replaceFirst("DEAD_REASON_(UNSPECIFIED)?", "");
+  static String deadReason(DeadReason reason) {
+    return reason.name().replaceFirst("DEAD_REASON_(UNSPECIFIED)?", "");
   }
 
   ByteString await(WaitMessageRequest.Builder request, Duration timeout) {
@@ -175,7 +176,7 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
         yield response.getResult();
       }
       case MESSAGE_STATE_DEAD -> {
-        String reason = deadReason(response);
+        String reason = deadReason(response.getDeadReason());
         throw new QueueBoxException(
             Status.Code.ABORTED,
             "MESSAGE_DEAD",

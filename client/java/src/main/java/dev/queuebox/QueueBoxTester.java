@@ -13,7 +13,7 @@ import javax.sql.DataSource;
 
 /**
  * Runs handlers and records enqueues without a server. Payloads and results pass through the
- * queue's codecs. Server rules, such as deduplication and attempt limits, are not applied.
+ * queue's codecs. Server rules, such as deduplication and a queue's attempt limit, are not applied.
  *
  * <p>{@link JobQueue#enqueueIn} and {@link JobQueue#completeIn} run no SQL, so they work on any
  * database. The tester assumes that their transactions commit, unless it can {@link #watch} them or
@@ -24,6 +24,7 @@ public final class QueueBoxTester implements AutoCloseable {
   private final TransactionRecorder transactions = new TransactionRecorder(recorder);
   private final QueueBox client;
   private int attempt = 1;
+  private Retries retries = Retries.NONE;
   private CancelCause cancelCause;
   private ByteString checkpoint = ByteString.EMPTY;
   private BatchOutcome batchOutcome = new BatchOutcome(0, 0, 0);
@@ -38,8 +39,9 @@ public final class QueueBoxTester implements AutoCloseable {
   }
 
   /**
-   * Returns a client that records enqueues. It accepts declarations and schedules, but does not
-   * check or run a schedule. Other calls fail with {@code UNIMPLEMENTED}.
+   * Returns a client that records enqueues. It accepts declarations, putSchedule and
+   * deleteSchedule, but does not check or run a schedule. Other calls fail with {@code
+   * UNIMPLEMENTED}.
    */
   public QueueBox client() {
     return client;
@@ -67,6 +69,12 @@ public final class QueueBoxTester implements AutoCloseable {
   /** Sets the attempt number of the following jobs. The default is 1. */
   public QueueBoxTester attempt(int attempt) {
     this.attempt = Arguments.positive("attempt", attempt);
+    return this;
+  }
+
+  /** Gives the following handlers a copy of a retry policy. Null turns this off. */
+  public QueueBoxTester retryPolicy(RetryPolicy policy) {
+    retries = policy == null ? Retries.NONE : new Retries(policy);
     return this;
   }
 
@@ -101,7 +109,7 @@ public final class QueueBoxTester implements AutoCloseable {
     if (cancelCause != null) {
       lease.signal.raise(cancelCause);
     }
-    Route.Result call = route.invoke(lease);
+    Route.Result call = route.invoke(lease, retries);
     Settlement completion = transactions.completions.remove(lease);
     if (completion != null && call.failure() == null) {
       call = new Route.Result(completion, null);
@@ -126,7 +134,9 @@ public final class QueueBoxTester implements AutoCloseable {
         .map(
             message ->
                 new Job<>(
-                    deliver(message, 1, ByteString.EMPTY), queue.decode(message.getPayload())))
+                    deliver(message, 1, ByteString.EMPTY),
+                    queue.decode(message.getPayload()),
+                    Retries.NONE))
         .toList();
   }
 
@@ -190,7 +200,10 @@ public final class QueueBoxTester implements AutoCloseable {
       this.saved = saved;
     }
 
-    /** Returns the outcome that the handler requested. It is never {@code CANCELLED}. */
+    /**
+     * Returns the outcome that the handler and its retry policy chose. It is never {@code
+     * CANCELLED}.
+     */
     public Outcome outcome() {
       if (call.settlement() instanceof Settlement.Complete) {
         return Outcome.COMPLETED;

@@ -12,6 +12,12 @@ public final class RejectException extends RuntimeException {
     this.reasonCode = reasonCode;
   }
 
+  /** Creates a rejection whose stored error text also shows its cause. */
+  public RejectException(String reasonCode, String message, Throwable cause) {
+    this(reasonCode, message);
+    initCause(cause);
+  }
+
   /** Returns the reason code. */
   public String reasonCode() {
     return reasonCode;

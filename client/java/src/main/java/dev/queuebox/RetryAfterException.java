@@ -14,6 +14,12 @@ public final class RetryAfterException extends RuntimeException {
     delayMs = Arguments.millis("delay_ms", delay);
   }
 
+  /** Creates a failure whose stored error text also shows its cause. */
+  public RetryAfterException(Duration delay, String message, Throwable cause) {
+    this(delay, message);
+    initCause(cause);
+  }
+
   /** Returns the delay before the next attempt. */
   public Duration delay() {
     return Duration.ofMillis(delayMs);

@@ -38,11 +38,11 @@ record Route<T, R>(
   }
 
   /** Runs the handler on this thread. It never throws, and it resets the interrupt and the MDC. */
-  Result invoke(Lease lease) {
+  Result invoke(Lease lease, Retries retries) {
     Map<String, String> logContext = MDC.getCopyOfContextMap();
     try {
       // Decode before interrupts are enabled. An interrupted codec would blame the payload.
-      var job = new Job<>(lease, queue.decode(lease.message.getPayload()));
+      var job = new Job<>(lease, queue.decode(lease.message.getPayload()), retries);
       lease.signal.attach();
       @SuppressWarnings("unchecked") // The codec rejects a wrong type from middleware.
       R result = (R) call(job, 0);
@@ -50,10 +50,8 @@ record Route<T, R>(
       if (lease.transactional) {
         // The server refuses this retry after a commit. Complete would succeed after a rollback,
         // without the application's writes.
-        return new Result(
-            new Settlement.Retry(
-                "the transaction that completed the message was rolled back", null),
-            null);
+        String text = "the transaction that completed the message was rolled back";
+        return new Result(retries.apply(lease, new Settlement.Retry(text, null)), null);
       }
       return new Result(completion(job, result), null);
     } catch (Throwable failure) {
@@ -63,7 +61,7 @@ record Route<T, R>(
       if (lease.signal.cause() == CancelCause.SHUTDOWN && plainRetry) {
         settlement = new Settlement.Release(0);
       }
-      return new Result(settlement, failure);
+      return new Result(retries.apply(lease, settlement), failure);
     } finally {
       lease.signal.detach();
       MDC.setContextMap(logContext == null ? new HashMap<>() : logContext);

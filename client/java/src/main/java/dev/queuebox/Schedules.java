@@ -58,8 +58,13 @@ record Schedules(Transport transport, String queue) {
 
   void delete(String name) {
     var request = DeleteScheduleRequest.newBuilder().setQueue(queue).setName(checked(name)).build();
-    // A repeated deletion would fail with SCHEDULE_NOT_FOUND.
-    transport.callWithRetries(AdminServiceGrpc.getDeleteScheduleMethod(), request, false);
+    try {
+      transport.callWithRetries(AdminServiceGrpc.getDeleteScheduleMethod(), request, true);
+    } catch (QueueBoxException e) {
+      if (!e.reason().equals("SCHEDULE_NOT_FOUND") && !e.reason().equals("QUEUE_NOT_FOUND")) {
+        throw e;
+      }
+    }
   }
 
   List<Schedule> list() {

@@ -15,11 +15,17 @@ sealed interface Settlement {
   int MAX_ERROR_BYTES = 2000;
   int MAX_REASON_CODE_BYTES = 255;
   String INVALID_FOLLOW_UP = "invalid_follow_up";
+  String ATTEMPTS_EXHAUSTED = "attempts_exhausted";
 
   /** Returns the name that logs and spans use. */
   String operation();
 
   SettleItem toItem(Lease lease, Tracing tracing);
+
+  /** Returns whether this is the dead letter that a retry policy sends instead of a retry. */
+  default boolean exhausted() {
+    return this instanceof DeadLetter dead && ATTEMPTS_EXHAUSTED.equals(dead.reasonCode());
+  }
 
   /** Chooses the settlement for an exception from a handler. */
   static Settlement forFailure(Throwable failure) {

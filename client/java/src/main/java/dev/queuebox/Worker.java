@@ -207,7 +207,7 @@ public final class Worker implements AutoCloseable {
 
   /**
    * Limits each handler call. The default is 30 minutes. After the timeout, the worker interrupts
-   * the handler and retries the message. The handler keeps its slot until it returns.
+   * the handler and fails the attempt. The handler keeps its slot until it returns.
    */
   public Worker handlerTimeout(Duration timeout) {
     requireNotStarted();
@@ -219,6 +219,19 @@ public final class Worker implements AutoCloseable {
   public Worker handlerTimeout(JobQueue<?, ?> queue, Duration timeout) {
     long millis = Arguments.positiveMillis("timeout", timeout);
     poller(queue).timeoutsMs.put(queue.task, millis);
+    return this;
+  }
+
+  /**
+   * Gives one handler, which is a task's or the queue's own, its own attempt limit and backoff. The
+   * worker copies the policy, and refuses to start if it does not have that handler.
+   *
+   * @throws QueueBoxException with the code {@code INVALID_ARGUMENT} if the policy has a maximum
+   *     backoff without a minimum, or below it
+   */
+  public Worker retryPolicy(JobQueue<?, ?> queue, RetryPolicy policy) {
+    var retries = new Retries(policy);
+    poller(queue).retries.put(queue.task, retries);
     return this;
   }
 
@@ -276,6 +289,9 @@ public final class Worker implements AutoCloseable {
     for (Poller poller : pollers) {
       if (!poller.routes.keySet().containsAll(poller.timeoutsMs.keySet())) {
         throw Errors.invalid("timeout", "is set for a handler that " + poller + " does not have");
+      }
+      if (!poller.routes.keySet().containsAll(poller.retries.keySet())) {
+        throw Errors.invalid("policy", "is set for a handler that " + poller + " does not have");
       }
     }
 

@@ -91,7 +91,7 @@ class SqlServerTest {
   private Job<String> job() {
     var message = Message.newBuilder().setMessageId("test").setQueue("q");
     var claimed = ClaimedMessage.newBuilder().setMessage(message).setLeaseRemainingMs(600_000);
-    return new Job<>(new Lease(client, claimed.build(), Threads.now()), "a");
+    return new Job<>(new Lease(client, claimed.build(), Threads.now()), "a", Retries.NONE);
   }
 
   @Test

@@ -194,7 +194,8 @@ class TransactionsTest {
             .setMessage(claim.lease.message)
             .setClaimToken(claim.lease.token)
             .setLeaseRemainingMs(Arguments.MAX_DURATION.toMillis());
-    var stale = new Job<>(new Lease(server.client, claimed.build(), Threads.now()), "a");
+    var stale =
+        new Job<>(new Lease(server.client, claimed.build(), Threads.now()), "a", Retries.NONE);
     claim.release();
     execute(connection, "INSERT INTO orders VALUES ('lost')");
     var error =
