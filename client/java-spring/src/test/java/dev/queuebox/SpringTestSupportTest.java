@@ -83,6 +83,30 @@ class SpringTestSupportTest {
     var queue = template.queue("q", String.class, Void.class);
     assertEquals("@daily", queue.putSchedule("tidy", "", ScheduleOptions.cron("@daily")).cron());
     assertEquals(List.of(), enqueued(String.class));
+    queue.deleteSchedule("tidy");
+    queue.deleteSchedule("absent");
+  }
+
+  @Test
+  void appliesARetryPolicyToAHandlerThatRollsBack() {
+    var transaction = context.getBean(TransactionTemplate.class);
+    Handler<Order, String> handler =
+        job ->
+            transaction.execute(
+                tx -> {
+                  context.getBean(Shop.class).ship(job);
+                  throw new IllegalStateException("out of stock");
+                });
+
+    var orders = template.queue("orders", Order.class, String.class);
+    try {
+      tester.retryPolicy(new RetryPolicy().maxAttempts(1));
+      var run = tester.run(orders, new Order(1, false), handler);
+      assertEquals(Outcome.DEAD, run.outcome());
+      assertEquals("out of stock", run.failure().getMessage());
+    } finally {
+      tester.retryPolicy(null);
+    }
   }
 
   @Test

@@ -34,6 +34,7 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -50,6 +51,7 @@ import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.event.TransactionalEventListener;
+import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -171,6 +173,25 @@ class SpringTransactionsTest {
       }
     }
 
+    /** The payload is a key for the row, and what to do after writing it. */
+    @Transactional
+    @QueueBoxHandler(
+        queue = "limited",
+        maxAttempts = "${limited.attempts}",
+        minBackoff = "1ms",
+        maxBackoff = "2ms")
+    void limited(Job<List<String>> job) {
+      template.complete(job);
+      jdbc.update("INSERT INTO writes VALUES (?)", job.data().get(0));
+
+      String action = job.data().get(1);
+      if (action.equals("throw")) {
+        throw new IllegalStateException("out of stock");
+      } else if (action.equals("roll back") || job.attempt() < job.maxAttempts()) {
+        TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
+      }
+    }
+
     @QueueBoxHandler(queue = "leaking")
     String leak(Job<String> job) {
       if (job.attempt() == 1) {
@@ -193,7 +214,13 @@ class SpringTransactionsTest {
     contexts.put(
         false, apps.full(Listener.class, Service.class).run(offline, POOL_TIMEOUT, MANUAL_COMMIT));
     worker =
-        apps.full(Handlers.class).run(MANUAL_COMMIT, "--queuebox.queues.leaking.min-backoff=1ms");
+        apps.full(Handlers.class)
+            .run(
+                MANUAL_COMMIT,
+                "--queuebox.queues.leaking.min-backoff=1ms",
+                "--queuebox.queues.limited.min-backoff=1h",
+                "--queuebox.queues.limited.max-backoff=1h",
+                "--limited.attempts=2");
     Setup.JDBC
         .bean(JdbcTemplate.class)
         .execute("CREATE TABLE stock (id text PRIMARY KEY, amount int)");
@@ -603,6 +630,38 @@ class SpringTransactionsTest {
             .client
             .queue("completing", String.class, Integer.class)
             .resultByKey(reference, WAIT));
+    assertEquals(1, writes());
+  }
+
+  // Rules: K21
+  @ParameterizedTest
+  @CsvSource({"throw, out of stock", "roll back, was rolled back"})
+  void deadLettersAtTheLimitOfTheHandler(String action, String error) {
+    var sent = apps.server.client.queue("limited", Object.class).enqueue(List.of(queue, action));
+    assertEquals(
+        "MESSAGE_DEAD", assertThrows(QueueBoxException.class, () -> sent.result(WAIT)).reason());
+
+    var state = sent.state();
+    assertEquals(2, state.attempt());
+    assertEquals("attempts_exhausted", state.reasonCode());
+    assertTrue(state.lastError().contains(error), state.lastError());
+    assertEquals(0, writes());
+  }
+
+  // Rules: K21
+  @Test
+  void commitsOnTheLastAttemptOfTheHandler() {
+    var sent = apps.server.client.queue("limited", Object.class).enqueue(List.of(queue, "commit"));
+    sent.result(WAIT);
+
+    // The worker cannot see the commit, and sends a dead letter that the server must refuse.
+    apps.server
+        .client
+        .queue("limited", Object.class)
+        .enqueue(List.of("next", "commit"))
+        .result(WAIT);
+    assertEquals(MessageState.COMPLETED, sent.state().state());
+    assertEquals(2, sent.state().attempt());
     assertEquals(1, writes());
   }
 

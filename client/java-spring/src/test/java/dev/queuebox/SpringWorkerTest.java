@@ -39,6 +39,8 @@ import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.boot.ApplicationRunner;
@@ -236,6 +238,32 @@ class SpringWorkerTest {
                         RuntimeException.class,
                         () -> apps.small(bean).run("--queue=q", "--logging.level.root=off")),
                     text));
+  }
+
+  static class Limited {
+    @QueueBoxHandler(
+        queue = "q",
+        maxAttempts = "${attempts:1}",
+        minBackoff = "${min:}",
+        maxBackoff = "${max:}")
+    void handle() {}
+  }
+
+  @ParameterizedTest
+  @CsvSource({
+    "--attempts=0, has an invalid retry policy: max_attempts must be at least 1",
+    "--attempts=1.5, has an invalid maxAttempts",
+    "--attempts=2147483648, has an invalid maxAttempts",
+    "--min=soon, has an invalid minBackoff",
+    "--min=-1s, has an invalid retry policy: min_backoff_ms",
+    "--min=1s --max=4000d, has an invalid retry policy: max_backoff_ms",
+    "--max=1s, must have a minBackoff",
+    "--min=2s --max=1s, must have a minBackoff"
+  })
+  void refusesToStartWithAnInvalidRetryPolicyEvenInATest(String arguments, String problem) {
+    String[] all = (arguments + " --queuebox.testing=true --logging.level.root=off").split(" ", -1);
+    var error = assertThrows(RuntimeException.class, () -> apps.small(Limited.class).run(all));
+    assertMentions(error, "Limited.handle of bean springWorkerTest.Limited " + problem);
   }
 
   @Test

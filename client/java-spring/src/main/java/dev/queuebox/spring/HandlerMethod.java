@@ -2,6 +2,8 @@ package dev.queuebox.spring;
 
 import dev.queuebox.Handler;
 import dev.queuebox.Job;
+import dev.queuebox.QueueBoxException;
+import dev.queuebox.RetryPolicy;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
@@ -13,8 +15,10 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
+import java.util.function.Function;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
 import org.springframework.aop.scope.ScopedObject;
@@ -42,6 +46,8 @@ final class HandlerMethod implements Handler<Object, Object> {
 
   /** Null if the worker's timeout applies. */
   final Duration timeout;
+
+  final RetryPolicy retryPolicy;
 
   private final ConfigurableListableBeanFactory beans;
   private final String bean;
@@ -111,8 +117,8 @@ final class HandlerMethod implements Handler<Object, Object> {
     queue = beans.resolveEmbeddedValue(annotation.queue());
     task = beans.resolveEmbeddedValue(annotation.task());
     require(!queue.isBlank(), "must name a queue");
-    String limit = beans.resolveEmbeddedValue(annotation.timeout());
-    timeout = limit.isEmpty() ? null : DurationStyle.detectAndParse(limit);
+    timeout = parse("timeout", annotation.timeout(), DurationStyle::detectAndParse);
+    retryPolicy = retryPolicy(annotation);
     payloadType = payloadType(type, method);
     resultType = resultType(type, method);
 
@@ -125,6 +131,36 @@ final class HandlerMethod implements Handler<Object, Object> {
         "must not be " + Modifier.toString(method.getModifiers() & hidden));
     invocable = AopUtils.selectInvocableMethod(method, instance.getClass());
     ReflectionUtils.makeAccessible(invocable);
+  }
+
+  /** Checks the whole policy, because a test or a process without a worker never registers it. */
+  private RetryPolicy retryPolicy(QueueBoxHandler annotation) {
+    Integer attempts = parse("maxAttempts", annotation.maxAttempts(), Integer::valueOf);
+    Duration min = parse("minBackoff", annotation.minBackoff(), DurationStyle::detectAndParse);
+    Duration max = parse("maxBackoff", annotation.maxBackoff(), DurationStyle::detectAndParse);
+    require(
+        max == null || (min != null && min.compareTo(max) <= 0),
+        "must have a minBackoff that is no longer than its maxBackoff");
+
+    var policy = new RetryPolicy();
+    try {
+      Optional.ofNullable(attempts).ifPresent(policy::maxAttempts);
+      Optional.ofNullable(min).ifPresent(policy::minBackoff);
+      Optional.ofNullable(max).ifPresent(policy::maxBackoff);
+    } catch (QueueBoxException e) {
+      throw invalid("has an invalid retry policy: " + e.getMessage(), e);
+    }
+    return policy;
+  }
+
+  /** Returns the value of an element of the annotation, or null if it is empty. */
+  private <V> V parse(String element, String text, Function<String, V> parser) {
+    try {
+      String resolved = beans.resolveEmbeddedValue(text);
+      return resolved.isEmpty() ? null : parser.apply(resolved);
+    } catch (IllegalArgumentException e) {
+      throw invalid("has an invalid " + element + ": " + e.getMessage(), e);
+    }
   }
 
   private Type payloadType(Class<?> type, Method method) {
@@ -177,8 +213,12 @@ final class HandlerMethod implements Handler<Object, Object> {
 
   private void require(boolean condition, String problem) {
     if (!condition) {
-      throw new IllegalStateException("@QueueBoxHandler " + this + " " + problem);
+      throw invalid(problem, null);
     }
+  }
+
+  private IllegalStateException invalid(String problem, Throwable cause) {
+    return new IllegalStateException("@QueueBoxHandler " + this + " " + problem, cause);
   }
 
   @Override

@@ -30,4 +30,23 @@ public @interface QueueBoxHandler {
    * The limit of each call, such as "5m". The default is {@code queuebox.worker.handler-timeout}.
    */
   String timeout() default "";
+
+  /**
+   * The attempt, such as "3", from which a failure dead-letters the message. It can only lower the
+   * message's own limit. Like the backoffs, it is part of a {@link dev.queuebox.RetryPolicy}, and
+   * may contain property placeholders.
+   */
+  String maxAttempts() default "";
+
+  /**
+   * The delay after the first attempt, such as "10s", which doubles with each attempt. The default
+   * is the queue's backoff.
+   */
+  String minBackoff() default "";
+
+  /**
+   * The longest delay, such as "5m". It requires {@link #minBackoff}, and defaults to the longer of
+   * that and an hour.
+   */
+  String maxBackoff() default "";
 }

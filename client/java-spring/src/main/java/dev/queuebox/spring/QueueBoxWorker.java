@@ -167,7 +167,7 @@ public final class QueueBoxWorker
       }
 
       var target = handler.task.isEmpty() ? queue : queue.task(handler.task, payloads, results);
-      created.handle(target, handler);
+      created.handle(target, handler).retryPolicy(target, handler.retryPolicy);
       if (handler.timeout != null) {
         created.handlerTimeout(target, handler.timeout);
       }
