@@ -116,8 +116,7 @@ export class Schedules {
     try {
       await this.connection.call(method.deleteSchedule, () => request, { signal: this.signal });
     } catch (error) {
-      const { reason } = statusOf(error);
-      if (reason !== "SCHEDULE_NOT_FOUND" && reason !== "QUEUE_NOT_FOUND") throw error;
+      if (statusOf(error).reason !== "SCHEDULE_NOT_FOUND") throw error;
     }
   }
 

@@ -112,7 +112,7 @@ class Schedules:
         try:
             await self._call("DeleteSchedule", name)
         except QueueBoxError as error:
-            if error.reason not in (ErrorReason.SCHEDULE_NOT_FOUND, ErrorReason.QUEUE_NOT_FOUND):
+            if error.reason is not ErrorReason.SCHEDULE_NOT_FOUND:
                 raise
 
     async def all(self) -> list[Schedule]:

@@ -61,7 +61,7 @@ record Schedules(Transport transport, String queue) {
     try {
       transport.callWithRetries(AdminServiceGrpc.getDeleteScheduleMethod(), request, true);
     } catch (QueueBoxException e) {
-      if (!e.reason().equals("SCHEDULE_NOT_FOUND") && !e.reason().equals("QUEUE_NOT_FOUND")) {
+      if (!e.reason().equals("SCHEDULE_NOT_FOUND")) {
         throw e;
       }
     }
