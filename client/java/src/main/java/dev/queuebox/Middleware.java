@@ -5,9 +5,9 @@ import java.util.concurrent.Callable;
 /**
  * Code that runs around every handler of a worker, on the handler's thread.
  *
- * <p>To recognize the outcome that a handler chose, look for {@link SnoozeException}, {@link
- * RejectException} or {@link RetryAfterException} in its exception and that exception's causes: the
- * failure of a future arrives in an {@code ExecutionException}. The outermost of them decides.
+ * <p>To recognize the outcome that a handler or its future chose, catch {@link SnoozeException},
+ * {@link RejectException} or {@link RetryAfterException}. Any other failure of a future arrives in
+ * an {@code ExecutionException}.
  */
 @FunctionalInterface
 public interface Middleware {

@@ -8,6 +8,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletionStage;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Flow;
 import java.util.concurrent.Future;
 import java.util.function.Predicate;
@@ -108,7 +109,18 @@ record Route<T, R>(
         layer == middleware.size()
             ? handler.handle(job)
             : middleware.get(layer).handle(job, () -> call(job, layer + 1));
-    return await(result);
+
+    try {
+      return await(result);
+    } catch (ExecutionException e) {
+      // Middleware must be able to catch the outcome that a future chose, like one that was thrown.
+      Throwable cause = e.getCause();
+      boolean chosen =
+          cause instanceof SnoozeException
+              || cause instanceof RejectException
+              || cause instanceof RetryAfterException;
+      throw chosen ? (RuntimeException) cause : e;
+    }
   }
 
   /**

@@ -180,6 +180,24 @@ class WorkerTest {
   }
 
   @Test
+  void middlewareCatchesTheOutcomeOfAFuture() {
+    var any = server.client.queue(queue.name(), String.class, Object.class);
+    var sent = any.enqueue(NewMessage.of("a").maxAttempts(1));
+    worker
+        .use(
+            (job, next) -> {
+              try {
+                return next.call();
+              } catch (RejectException e) {
+                return e.reasonCode();
+              }
+            })
+        .handle(any, job -> CompletableFuture.failedFuture(new RejectException("bounced", "")))
+        .start();
+    assertEquals("bounced", sent.result(WAIT));
+  }
+
+  @Test
   void exceptionWithFailingMethodsFailsOnlyItsMessage() {
     class Broken extends Error {
       private static final long serialVersionUID = 1;
