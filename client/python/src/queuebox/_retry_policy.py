@@ -85,4 +85,4 @@ class RetryPolicy:
 def exhaustion(outcome: Outcome) -> str:
     """Returns what the log line of a failure adds if the policy has ended the retries."""
     exhausted = outcome.reason_code == ATTEMPTS_EXHAUSTED
-    return f"; dead-lettering it ({ATTEMPTS_EXHAUSTED})" if exhausted else ""
+    return f" ({ATTEMPTS_EXHAUSTED})" if exhausted else ""
