@@ -137,8 +137,8 @@ func (q *Queue[T]) listed(m *queueboxv1.Message, hasPayload bool) ListedMessage[
 // of a message that is missing or not dead. It needs the operator role, and either [Selection.All] or
 // a condition other than statuses. Its scope and errors are those of [Queue.ListMessages].
 //
-// A large redrive takes several requests, each with its own timeout. After an error, at least the
-// returned number of messages have changed; repeat the call for the rest.
+// A large redrive takes several requests, each with its own timeout. After an error, such as
+// ErrQueueFull, at least the returned number of messages have changed; repeat the call for the rest.
 func (q *Queue[T]) Redrive(ctx context.Context, s Selection) (int64, error) {
 	filter, v := q.filter(s)
 	if v = cmp.Or(v, s.checkAll()); v != nil {

@@ -22,9 +22,10 @@ const (
 // RetryPolicy gives one handler its own attempt limit and backoff. A zero field leaves the decision
 // to the queue. Pass the policy to [WithRetryPolicy].
 //
-// The worker applies it when the handler returns an error, panics or times out. It does not apply to
-// [Snooze], [Reject], an undecodable payload or a crash, nor once a cancellation or a shutdown has
-// interrupted the handler, nor to a settlement that the handler makes itself.
+// The worker applies it when the handler returns an error, panics, times out or rolls back its
+// completion. It does not apply to [Snooze], [Reject], an undecodable payload or a crash, nor once a
+// cancellation or a shutdown has interrupted the handler, nor to a settlement that the handler makes
+// itself.
 type RetryPolicy struct {
 	// MaxAttempts is the attempt from which a failure dead-letters the message, with
 	// [ReasonCodeAttemptsExhausted]. Crashed attempts count, and so do those before a redrive. It

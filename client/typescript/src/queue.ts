@@ -386,8 +386,8 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
    * message that is missing or not dead. It needs the operator role, and either `all` or a condition
    * other than `statuses`. Its scope and errors are those of {@link listMessages}.
    *
-   * A large redrive takes several requests, each with its own timeout. After an error, some
-   * messages may have changed; repeat the call for the rest.
+   * A large redrive takes several requests, each with its own timeout. After an error, such as
+   * `QUEUE_FULL`, some messages may have changed; repeat the call for the rest.
    */
   async redrive(selection: Selection & CallOptions): Promise<number> {
     return repair(this, "redrive", selection);

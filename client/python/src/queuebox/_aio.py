@@ -121,8 +121,8 @@ class AsyncQueue(BaseQueue[T, R]):
         ignores the ID of a message that is missing or not dead. Its scope and errors are those of
         `list_messages`.
 
-        A large redrive takes several requests, each with its own timeout. After an error, some
-        messages may have changed; repeat the call for the rest.
+        A large redrive takes several requests, each with its own timeout. After an error, such as
+        QUEUE_FULL, some messages may have changed; repeat the call for the rest.
         """
         return await self._run_async(self._messages.redrive(selection))
 

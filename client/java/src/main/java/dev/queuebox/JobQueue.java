@@ -421,8 +421,8 @@ public final class JobQueue<T, R> {
    * Selection#all} or a condition other than statuses. Its scope and errors are those of {@link
    * #listMessages}.
    *
-   * <p>A large redrive takes several requests, each with its own deadline. After an error, some
-   * messages may have changed; call this method again for the rest.
+   * <p>A large redrive takes several requests, each with its own deadline. After an error, such as
+   * {@code QUEUE_FULL}, some messages may have changed; call this method again for the rest.
    */
   public long redrive(Selection selection) {
     return messages.redrive(selection);
