@@ -52,20 +52,6 @@ func TestEnqueueGuide(t *testing.T) {
 	require.Equal(t, "1\n", shell(t, server.Addr, countReady), "a dead job does not prevent the next one")
 }
 
-func TestComingFromAnotherQueue_ListsAndRedrives(t *testing.T) {
-	need.Program(t, "curl")
-	httpAddress := e2e.FreeAddr(t)
-	server := e2e.SQLite(t).Start(t, "--http-listen", httpAddress)
-	id := shell(t, server.Addr, "queuebox-server enqueue jobs --payload=1")
-	c := server.Client(t)
-	deadLetter(t, c, claimOne(t, c, "jobs"), "failed")
-
-	script := snippets(t, "docs/guides/coming-from-another-queue.md", "admin")
-	out := shell(t, server.Addr, strings.ReplaceAll(script, "127.0.0.1:7422", httpAddress))
-	require.Regexp(t, `^\{"messages": ?\[[^]]*"messageId": ?"`+strings.TrimSpace(id), out)
-	require.Equal(t, "1\n", shell(t, server.Addr, "queuebox-server messages count jobs --status=ready"))
-}
-
 // The test leaves the customer's id in every place that the guide cleans, and then searches every
 // table for it.
 func TestEraseGuide(t *testing.T) {

@@ -4,6 +4,7 @@ package sdk
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,32 +16,52 @@ import (
 
 const everydayGuide = "docs/guides/everyday-tasks.md"
 
-// everydayScript returns commands that replace the tutorial's program with the guide's examples.
-// They run it twice, so that the unique job and the schedule meet their earlier versions.
-func everydayScript(t *testing.T, page, lang string) string {
-	t.Helper()
-	sdk := map[string]struct{ fence, run string }{
-		"go":         {"go", "go run ."},
-		"python":     {"python", "python hello.py"},
-		"typescript": {"ts", "npx tsx hello.mts"},
-		"java":       {"java", `mvn -q compile org.codehaus.mojo:exec-maven-plugin:3.6.4:exec -Dexec.executable=java -Dexec.args="-cp %classpath Hello"`},
-	}[lang]
+// everydayLanguages says how to run the guide's program, and how to make it run its worker.
+var everydayLanguages = map[string]struct{ fence, run, work string }{
+	"go":         {"go", "go run .", "check(worker.Run(ctx))\n"},
+	"python":     {"python", ".venv/bin/python hello.py", "worker.run()\n"},
+	"typescript": {"ts", "npx tsx hello.mts", "await worker.run();\n"},
+	"java": {
+		"java",
+		`mvn -q compile org.codehaus.mojo:exec-maven-plugin:3.6.4:exec -Dexec.executable=java -Dexec.args="-cp %classpath Hello"`,
+		"worker.run();\n",
+	},
+}
 
-	var program codeBlock
-	var examples []string
-	for _, b := range codeBlocks(page) {
-		switch {
-		case b.lang != sdk.fence:
-		case b.title != "":
-			program = b
-		default:
-			examples = append(examples, b.body)
+// everyday holds the guide's code in one language.
+type everyday struct {
+	lang    string
+	program codeBlock
+	all     string            // every example, in order
+	byRole  map[string]string // the examples of the sections that name each role
+}
+
+func parseEveryday(t *testing.T, page, lang string) everyday {
+	t.Helper()
+	e := everyday{lang: lang, byRole: map[string]string{}}
+	for i, section := range regexp.MustCompile(`\n###? `).Split(page, -1) {
+		blocks := slices.DeleteFunc(codeBlocks(section), func(b codeBlock) bool { return b.lang != everydayLanguages[lang].fence })
+		require.Len(t, blocks, 1, "each section has an example in each language: %.40s", section)
+		if i == 0 {
+			e.program = blocks[0]
+			continue
 		}
+
+		role := "producer"
+		if named := regexp.MustCompile("`(\\w+)`\\s+role").FindStringSubmatch(section); named != nil {
+			role = named[1]
+		}
+		e.all += blocks[0].body
+		e.byRole[role] += blocks[0].body
 	}
-	require.Len(t, examples, strings.Count(page, "\n## "), "each section has an example in each language")
-	placeholder := regexp.MustCompile(`.* The examples go here\.\n`)
-	program.body = placeholder.ReplaceAllLiteralString(program.body, strings.Join(examples, ""))
-	return program.saveCommand() + strings.Repeat(sdk.run+"\n", 2)
+	return e
+}
+
+// script returns commands that replace the tutorial's program with these examples, and run it.
+func (e everyday) script(examples string) string {
+	program := e.program
+	program.body = regexp.MustCompile(`.* The examples go here\.\n`).ReplaceAllLiteralString(program.body, examples)
+	return program.saveCommand() + everydayLanguages[e.lang].run + "\n"
 }
 
 // requireEverydayEffects checks that the examples did what the guide says.
@@ -67,6 +88,11 @@ func requireEverydayEffects(t *testing.T, admin pb.AdminServiceClient, output st
 	require.ElementsMatch(t,
 		[]pb.MessageState{pb.MessageState_MESSAGE_STATE_CANCELLED, pb.MessageState_MESSAGE_STATE_PENDING},
 		[]pb.MessageState{unique[0].GetState(), unique[1].GetState()})
+
+	require.Len(t, byPayload[""], 2)
+	for _, replacement := range byPayload[""] {
+		require.Equal(t, pb.MessageState_MESSAGE_STATE_CANCELLED, replacement.GetState())
+	}
 
 	require.EqualValues(t, 1, byPayload["once"][0].GetMaxAttempts())
 	mail, err := admin.GetQueue(t.Context(), &pb.GetQueueRequest{Queue: "mail"})

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/e2e"
 )
 
 // TestTutorials follows each tutorial as a new user would: in an empty directory, with a clone that
@@ -29,7 +30,9 @@ func TestTutorials(t *testing.T) {
 		script, expected := parseTutorial(string(page))
 		guide, err := os.ReadFile(filepath.Join(clone, everydayGuide))
 		require.NoError(t, err)
-		script += everydayScript(t, string(guide), lang)
+		// The examples run twice, so that the unique job and the schedule meet their earlier versions.
+		examples := parseEveryday(t, string(guide), lang)
+		script += strings.Repeat(examples.script(examples.all), 2)
 
 		cmd := groupCommand(t, "bash", "-eo", "pipefail", "-c", script)
 		cmd.Dir = t.TempDir()
@@ -47,6 +50,10 @@ func TestTutorials(t *testing.T) {
 			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, message.GetState())
 		}
 		requireEverydayEffects(t, server.Client(t).Admin, string(out))
+
+		for _, engine := range []string{e2e.EngineSQLite, e2e.EnginePostgres} {
+			t.Run(engine, func(t *testing.T) { runEverydayWithRoles(t, examples, cmd.Dir, engine) })
+		}
 	})
 }
 
