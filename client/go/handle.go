@@ -283,6 +283,9 @@ func (h *Handle) requestCancel() {
 	}
 }
 
+// cancelRequested reports whether requestCancel was called while the claim was held.
+func (h *Handle) cancelRequested() bool { return errors.Is(context.Cause(h.workCtx), ErrCancelled) }
+
 // deadlineError returns the error for a claim that has passed its local deadline. The caller must
 // hold renewer.mu.
 func (h *Handle) deadlineError(op string) *Error {

@@ -3,7 +3,6 @@ package queuebox
 import (
 	"cmp"
 	"context"
-	"errors"
 	"time"
 
 	"github.com/queuebox/queuebox/client/go/internal/decision"
@@ -87,7 +86,7 @@ func (r *run) showLimit(ctx context.Context, h *Handle, route *route) {
 // settleFailure retries a failed attempt, or dead-letters the message if the policy allows no other
 // attempt. In that case it sets d.Code (K21).
 func (r *run) settleFailure(ctx context.Context, h *Handle, policy RetryPolicy, d *decision.Decision) (Settled, error) {
-	interrupted := r.handlerCtx.Err() != nil || errors.Is(context.Cause(h.workCtx), ErrCancelled)
+	interrupted := r.handlerCtx.Err() != nil || h.cancelRequested()
 	if interrupted || d.Code == ReasonCodeDecodeError {
 		return h.retry(ctx, d.Code, d.Text, d.Delay)
 	}
