@@ -3,7 +3,7 @@
 // exits with status 1 if anything failed or no test passed.
 //
 // With -brief, the summary counts the skipped tests instead of listing their reasons. -omitted gives
-// the number of packages that the run left out.
+// the number of packages that the run left out. -progress adds a line for each test as it ends.
 package main
 
 import (
@@ -18,12 +18,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 func main() {
 	var o options
 	flag.BoolVar(&o.brief, "brief", false, "count the skipped tests instead of listing their reasons")
 	flag.IntVar(&o.omitted, "omitted", 0, "the number of packages that the run left out")
+	flag.BoolVar(&o.progress, "progress", false, "print the result and duration of each test as it ends")
 	flag.Parse()
 	if !run(os.Stdin, os.Stdout, o) {
 		os.Exit(1)
@@ -31,12 +33,16 @@ func main() {
 }
 
 type options struct {
-	brief   bool
-	omitted int
+	brief    bool
+	omitted  int
+	progress bool
 }
 
 // event is one line of input; see "go doc test2json".
-type event struct{ Action, Package, Test, Output string }
+type event struct {
+	Action, Package, Test, Output string
+	Time                          time.Time
+}
 
 type report struct {
 	out io.Writer
@@ -46,6 +52,7 @@ type report struct {
 	skipped map[string][]string // reason -> the package of each skipped test
 	failed  []string            // one excerpt per failure
 	passed  int
+	started map[string]time.Time // by package and test name; only with -progress
 }
 
 var (
@@ -57,13 +64,21 @@ var (
 
 // run writes the report and returns whether the test run succeeded.
 func run(in io.Reader, out io.Writer, o options) bool {
-	r := &report{out: out, running: map[string]map[string][]string{}, skipped: map[string][]string{}}
+	r := &report{
+		out:     out,
+		running: map[string]map[string][]string{},
+		skipped: map[string][]string{},
+		started: map[string]time.Time{},
+	}
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
 		var e event
 		if json.Unmarshal(lines.Bytes(), &e) != nil {
 			e.Output = lines.Text() + "\n"
+		}
+		if o.progress && e.Test != "" {
+			r.printProgress(e)
 		}
 		r.add(e)
 	}
@@ -80,6 +95,18 @@ func run(in io.Reader, out io.Writer, o options) bool {
 }
 
 func (r *report) printf(format string, args ...any) { _, _ = fmt.Fprintf(r.out, format, args...) }
+
+// printProgress prints a line when a test ends. It ignores the duration that go test reports, which
+// leaves out a test's parallel subtests.
+func (r *report) printProgress(e event) {
+	name := e.Package + " " + e.Test
+	switch e.Action {
+	case "run", "cont":
+		r.started[name] = e.Time
+	case "pass", "skip", "fail":
+		r.printf("%s %7.1fs  %s\n", e.Action, e.Time.Sub(r.started[name]).Seconds(), e.Test)
+	}
+}
 
 func (r *report) add(e event) {
 	if e.Package == "" { // compiler output

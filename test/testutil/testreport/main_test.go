@@ -63,3 +63,22 @@ func TestTestreport_BriefReportEndsWithACountAndTheVerdict(t *testing.T) {
 	require.False(t, run(strings.NewReader(events+`{"Action":"fail","Package":"p"}`), &out, brief))
 	require.NotContains(t, out.String(), "passed")
 }
+
+func TestTestreport_ProgressNamesEachTestAsItEnds(t *testing.T) {
+	const events = `{"Time":"2026-01-01T00:00:00Z","Action":"run","Package":"p","Test":"A"}
+{"Time":"2026-01-01T00:00:01Z","Action":"run","Package":"p","Test":"A/parallel"}
+{"Time":"2026-01-01T00:00:01Z","Action":"run","Package":"p","Test":"A/absent"}
+{"Time":"2026-01-01T00:00:01Z","Action":"skip","Package":"p","Test":"A/absent"}
+{"Time":"2026-01-01T00:00:05Z","Action":"cont","Package":"p","Test":"A/parallel"}
+{"Time":"2026-01-01T00:00:07.5Z","Action":"pass","Package":"p","Test":"A/parallel"}
+{"Time":"2026-01-01T00:00:08Z","Action":"fail","Package":"p","Test":"A"}
+`
+	const progress = `skip     0.0s  A/absent
+pass     2.5s  A/parallel
+fail     8.0s  A
+`
+	var plain, out strings.Builder
+	require.False(t, run(strings.NewReader(events), &plain, options{}))
+	require.False(t, run(strings.NewReader(events), &out, options{progress: true}))
+	require.Equal(t, progress+plain.String(), out.String())
+}
