@@ -34,7 +34,7 @@ jobs:
   ci:
     name: ${{ matrix.suite }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 100 # the suite sdks may take 90
+    timeout-minutes: 100
     strategy:
       fail-fast: false
       matrix:
@@ -55,6 +55,8 @@ jobs:
           - packages
           - postgres
           - relay
+          - sdk-guides
+          - sdk-packages
           - sdks
           - server
           - stress

@@ -21,7 +21,7 @@ var server = flag.String("server", "", "address of an empty server for the examp
 // server, so test/sdk starts one.
 func TestRunExamples_ExamplesWithServer(t *testing.T) {
 	if *server == "" {
-		t.Skip("run make test SUITE=sdks")
+		t.Skip("run make test SUITE=sdk-packages")
 	}
 	t.Setenv("QUEUEBOX_SERVER", *server)
 	var err error

@@ -39,7 +39,7 @@ var frameworkPages = []struct {
 //nolint:tparallel // the builds would delay the renewals of other tests' short leases
 func TestFrameworks(t *testing.T) {
 	if *sdkFlag == "" {
-		t.Skip("run make test SUITE=sdks")
+		t.Skip("run make test SUITE=sdk-guides")
 	}
 	clone := copyTrackedFiles(t)
 	var building sync.Mutex // a page may build an SDK inside the shared clone

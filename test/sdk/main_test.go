@@ -27,6 +27,8 @@ var (
 	shortLease = flag.Duration("lease", 4*time.Second, "lease in scenarios that wait for it to expire; raise it on a busy machine")
 )
 
+const notSelected = "-sdk does not select the SDK; make suites lists the suites that do"
+
 // toolchains lists the programs that each SDK needs.
 var toolchains = map[string][]string{
 	"go":         {"go"},
@@ -68,7 +70,7 @@ func splitList(list string) []string {
 func forEachSDK(t *testing.T, test func(t *testing.T, lang string)) {
 	t.Helper()
 	if *sdkFlag == "" {
-		t.Skip("run make test SUITE=sdks")
+		t.Skip(notSelected)
 	}
 	for _, lang := range splitList(*sdkFlag) {
 		t.Run(lang, func(t *testing.T) {
@@ -83,7 +85,7 @@ func requireSDK(t *testing.T, lang string) {
 	t.Helper()
 	require.Contains(t, toolchains, lang, "-sdk names an unknown SDK")
 	if !slices.Contains(splitList(*sdkFlag), lang) {
-		t.Skip("run make test SUITE=sdks")
+		t.Skip(notSelected)
 	}
 	if program := missingProgram(lang); program != "" {
 		need.Missing(t, lang, "install "+program)

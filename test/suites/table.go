@@ -41,6 +41,9 @@ func perCore(n int) int { return n * runtime.GOMAXPROCS(0) }
 const (
 	allSDKs     = "go,python,typescript,java"
 	conformance = `^Test(Conformance|Suite)$`
+	// sdkPackages and sdkGuides select the tests of test/sdk that the suite "sdks" leaves out.
+	sdkPackages = `^Test(Packages|DriverTransaction)$`
+	sdkGuides   = `^Test(Tutorials|Frameworks|Wagtail_.*|PolyglotDemo|Demo_.*)$`
 	// sqlServerBranches names a suite that the GitHub workflow omits, because it has SQL Server.
 	sqlServerBranches = "sqlserver-branches"
 )
@@ -178,11 +181,28 @@ func table() []suite {
 		},
 		{
 			name:     "sdks",
-			about:    "Each SDK's linters, tests and scenarios",
+			about:    "The conformance scenarios of each SDK",
 			group:    groupAll,
 			alone:    true,
 			parallel: 32,
-			command:  `scripts/test sqlite,postgres,mysql -timeout=90m ./test/sdk -sdk="$SDKS" $FLAGS`,
+			command: `scripts/test sqlite,postgres,mysql --progress -skip '` + sdkPackages + `|` + sdkGuides + `' \
+				./test/sdk -sdk="$SDKS" $FLAGS`,
+		},
+		{
+			name:     "sdk-packages",
+			about:    "Each SDK's own linters and tests",
+			group:    groupAll,
+			alone:    true,
+			parallel: 4,
+			command:  `scripts/test sqlite,postgres,mysql --progress -run '` + sdkPackages + `' ./test/sdk -sdk="$SDKS" $FLAGS`,
+		},
+		{
+			name:     "sdk-guides",
+			about:    "The SDKs' tutorials, framework pages and demo",
+			group:    groupAll,
+			alone:    true,
+			parallel: 32,
+			command:  `scripts/test sqlite,postgres --progress -run '` + sdkGuides + `' ./test/sdk -sdk="$SDKS" $FLAGS`,
 		},
 		{
 			name:    "mongodb",

@@ -86,6 +86,23 @@ func TestTable_EveryTestWithASuffixHasASuite(t *testing.T) {
 	}
 }
 
+func TestTable_EverySDKTestHasOneSuite(t *testing.T) {
+	t.Chdir("../..")
+	selection := regexp.MustCompile(`-(run|skip) '([^']+)'`)
+	tests := strings.Fields(strings.ReplaceAll(grep(t, "-ho", "^func Test[[:alnum:]_]*", "test/sdk/*_test.go"), "func ", ""))
+
+	for _, test := range append(tests, "TestAddedLater") {
+		selecting := slices.DeleteFunc(group(t, groupAll), func(s suite) bool {
+			if !slices.Contains(strings.Fields(s.command), "./test/sdk") {
+				return true
+			}
+			m := selection.FindStringSubmatch(s.command)
+			return regexp.MustCompile(m[2]).MatchString(test) == (m[1] == "skip")
+		})
+		assert.Len(t, names(selecting), 1, test)
+	}
+}
+
 func TestTable_EverySuiteHasAJobAndIsDocumented(t *testing.T) {
 	t.Chdir("../..")
 	var workflow struct {

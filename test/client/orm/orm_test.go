@@ -41,7 +41,7 @@ func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
 	t.Helper()
 	binary := os.Getenv("QUEUEBOX_TEST_SERVER_BIN")
 	if binary == "" {
-		t.Skip("run make test SUITE=sdks")
+		t.Skip("run make test SUITE=sdk-packages")
 	}
 	out, err := exec.CommandContext(t.Context(), binary, "migrate", "--storage", storage).CombinedOutput()
 	require.NoError(t, err, string(out))
