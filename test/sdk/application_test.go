@@ -61,7 +61,7 @@ func newApplication(t *testing.T, clone string) *application {
 	a.env = append(cleanEnvironment(), "QUEUEBOX="+clone, "QUEUEBOX_SERVER="+a.server.address,
 		"DATABASE_URL=postgres://postgres@"+a.postgres.Addr()+"/shop?sslmode=disable",
 		"SPRING_DATASOURCE_URL=jdbc:postgresql://"+a.postgres.Addr()+"/shop?user=postgres", "PIP_REQUIRE_VIRTUALENV=1",
-		"PATH="+filepath.Dir(serverBinary(t))+":"+os.Getenv("PATH"))
+		"PATH="+filepath.Dir(serverBinary(t))+":"+os.Getenv("PATH"), shortLivedJVM())
 	return a
 }
 

@@ -54,7 +54,7 @@ func runDemo(t *testing.T, interruptAt string) (string, int) {
 		requireSDK(t, lang)
 	}
 	cmd, tmp := groupCommand(t, demoScript, serverBinary(t)), t.TempDir()
-	cmd.Env = append(os.Environ(), "TMPDIR="+tmp)
+	cmd.Env = append(os.Environ(), "TMPDIR="+tmp, shortLivedJVM())
 	reader, writer := io.Pipe()
 	cmd.Stdout, cmd.Stderr = writer, writer
 	require.NoError(t, cmd.Start())

@@ -96,7 +96,7 @@ func startSecuredGuide(t *testing.T, examples everyday, project, engine string) 
 	cert := ca.Issue(t, "127.0.0.1")
 	server := startServerOn(t, database.URL,
 		"--auth-file", authFile, "--tls-cert", cert.CertFile, "--tls-key", cert.KeyFile, "--tls-client-ca", ca.CertFile)
-	g.env = append(cleanEnvironment(), "QUEUEBOX_SERVER="+server.address, "QUEUEBOX_CA_CERT="+ca.CertFile)
+	g.env = append(cleanEnvironment(), "QUEUEBOX_SERVER="+server.address, "QUEUEBOX_CA_CERT="+ca.CertFile, shortLivedJVM())
 
 	config := ca.ClientConfig()
 	config.Certificates = []tls.Certificate{ca.Issue(t, "harness.test").Certificate}

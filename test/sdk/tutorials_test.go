@@ -37,7 +37,7 @@ func TestTutorials(t *testing.T) {
 		cmd := groupCommand(t, "bash", "-eo", "pipefail", "-c", script)
 		cmd.Dir = t.TempDir()
 		cmd.Env = append(os.Environ(), "QUEUEBOX="+clone, "QUEUEBOX_SERVER="+server.address, "PIP_REQUIRE_VIRTUALENV=1",
-			"PATH="+filepath.Dir(serverBinary(t))+":"+os.Getenv("PATH"))
+			"PATH="+filepath.Dir(serverBinary(t))+":"+os.Getenv("PATH"), shortLivedJVM())
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		for _, text := range append(expected, "Hello, Ada") {
@@ -55,6 +55,12 @@ func TestTutorials(t *testing.T) {
 			t.Run(engine, func(t *testing.T) { runEverydayWithRoles(t, examples, cmd.Dir, engine) })
 		}
 	})
+}
+
+// shortLivedJVM returns a variable that turns off the JVM's optimizing compiler and its concurrent
+// garbage collector. They would take half of the CPU time of a guide's builds and programs.
+func shortLivedJVM() string {
+	return "JAVA_TOOL_OPTIONS=" + os.Getenv("JAVA_TOOL_OPTIONS") + " -XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 }
 
 // parseTutorial converts a page's code blocks to a shell script and its expected output. The script
