@@ -48,17 +48,20 @@ func TestMain(m *testing.M) {
 // TestPackages runs each SDK's own linters and tests.
 func TestPackages(t *testing.T) {
 	forEachSDK(t, func(t *testing.T, lang string) {
-		if lang == "go" {
-			// In its own module, the client builds with the oldest versions that it declares.
-			t.Setenv("GOWORK", "off")
-			t.Setenv("QUEUEBOX_TEST_SERVER_BIN", serverBinary(t))
-			mustRun(t, "go", "-C", "client/go", "vet", "./...")
-			mustRun(t, "go", "-C", "client/go", "test", "-count=1", "-timeout=3m", ".", "-server="+startServer(t).address)
-			mustRun(t, "go", "-C", "test/client/orm", "test", "-count=1", "-timeout=3m", ".")
+		t.Parallel()
+		server := "QUEUEBOX_TEST_SERVER_BIN=" + serverBinary(t)
+		if lang != "go" {
+			mustRun(t, "env", server, "make", "-j1", "-C", filepath.Join("client", lang), "check", "test")
 			return
 		}
-		t.Setenv("QUEUEBOX_TEST_SERVER_BIN", serverBinary(t))
-		mustRun(t, "make", "-j1", "-C", filepath.Join("client", lang), "check", "test")
+
+		// In its own module, the client builds with the oldest versions that it declares.
+		goIn := func(module string, args ...string) {
+			mustRun(t, "env", append([]string{server, "GOWORK=off", "go", "-C", module}, args...)...)
+		}
+		goIn("client/go", "vet", "./...")
+		goIn("client/go", "test", "-count=1", "-timeout=3m", ".", "-server="+startServer(t).address)
+		goIn("test/client/orm", "test", "-count=1", "-timeout=3m", ".")
 	})
 }
 
