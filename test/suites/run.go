@@ -80,7 +80,7 @@ func (r *runner) run(ctx context.Context, suites []suite) error {
 			break
 		}
 		running.Go(func() {
-			results[i], errs[i] = r.runOne(ctx, s, len(suites) == 1)
+			results[i], errs[i] = r.runOne(ctx, s, len(suites) == 1 || s.showsProgress())
 			<-slots
 		})
 		if s.alone {

@@ -23,6 +23,9 @@ type suite struct {
 	command string
 }
 
+// showsProgress reports whether the suite prints a line for each test, and has the output to itself.
+func (s suite) showsProgress() bool { return s.alone && strings.Contains(s.command, "--progress") }
+
 // The groups of make test-all, make torture and .ci/run.
 const (
 	groupAll     = "all"
