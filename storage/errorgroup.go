@@ -55,6 +55,10 @@ func (m *Message) ErrorLine() string { return ShortError(m.LastError, maxErrorLi
 var quotedMessage = regexp.MustCompile(
 	`(\((?:\d{4,5}|'[\dA-Z]{5}'), |(?i:code\W.{1,12}message): )b?["'\x60](\S+ .*?)["'\x60]?(\)?)$`)
 
+// wordChars is shared by the patterns for an address and for a word with a digit. If the first
+// accepted more, every short match of the second would search the rest of the line for an "@".
+const wordChars = `(?:[\pL\pN_.+%-]|\b')*`
+
 // variableText matches the parts of an error that usually differ between messages. Its first
 // alternative captures an HTTP status such as "status 503", which ErrorPattern keeps because it
 // distinguishes causes. A quotation may lack its end, because errors are truncated.
@@ -64,11 +68,11 @@ var variableText = regexp.MustCompile(strings.Join([]string{
 	`\B'(?:[^']|'\b)*'?`, // an apostrophe neither begins nor ends a quotation
 	"`[^`]*`?",
 	`“[^”]*”?`,
-	`\w+://\S*[^\s:,;.)]`,           // a URL
-	`=\([^)]*\)?|=[^\s,;"']+`,       // the value of a field
-	`\bvalue is \([^)]*\)?`,         // a value in parentheses
-	`[\pL\pN_.+%'-]*@[\pL\pN_.@-]*`, // an address
-	`[\pL\pN_.-]*\pN[\pL\pN_.-]*`,   // a word with a digit
+	`\w+://\S*[^\s:,;.)]`,         // a URL
+	`=\([^)]*\)?|=[^\s,;"']+`,     // the value of a field
+	`\bvalue is \([^)]*\)?`,       // a value in parentheses
+	wordChars + `@[\pL\pN_.@-]*`,  // an address
+	wordChars + `\pN` + wordChars, // a word with a digit
 }, "|"))
 
 // ErrorPattern returns one line of an error with "…" in place of the parts that usually differ

@@ -19,6 +19,7 @@ func TestErrorgroup_ErrorPatternOmitsValues(t *testing.T) {
 		"GET https://example.com/users/ada: gone":   "GET …: gone",
 		"user=ada, code = Unavailable":              "user…, code = Unavailable",
 		"Key (name)=(Ada King) already exists":      "Key (name)… already exists",
+		"no object %E6%8A%A5 or 1+1":                "no object … or …",
 		"no account müller٣":                        "no account …",
 		`E: (1062, 'Duplicate entry \'a"b\' here')`: "E: (…, Duplicate entry … here)",
 		`E: ('23000', b"Violation of key 'PK'")`:    "E: (…, Violation of key …)",
@@ -32,18 +33,22 @@ func TestErrorgroup_ErrorPatternOmitsValues(t *testing.T) {
 	}
 }
 
-// The file has the texts that each SDK made of real failures to insert a row. Texts with the same
-// library and cause differ at most in the row's values.
-func TestErrorgroup_GroupsFollowTheCauseOfRecordedErrors(t *testing.T) {
-	var recorded []struct{ Library, Cause, Text string }
+// recordedErrors returns the texts that each SDK made of real failures to insert a row. Texts with
+// the same library and cause differ at most in the row's values.
+func recordedErrors(tb testing.TB) (recorded []struct{ Library, Cause, Text string }) {
+	tb.Helper()
 	data, err := os.ReadFile("testdata/database_errors.json")
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
 	if err := json.Unmarshal(data, &recorded); err != nil || len(recorded) == 0 {
-		t.Fatalf("read %d errors: %v", len(recorded), err)
+		tb.Fatalf("read %d errors: %v", len(recorded), err)
 	}
+	return recorded
+}
 
+func TestErrorgroup_GroupsFollowTheCauseOfRecordedErrors(t *testing.T) {
+	recorded := recordedErrors(t)
 	named := map[string]*regexp.Regexp{
 		"duplicate": regexp.MustCompile(`(?i)duplicate|unique`),
 		"column":    regexp.MustCompile(`(?i)column`),
@@ -64,6 +69,31 @@ func TestErrorgroup_GroupsFollowTheCauseOfRecordedErrors(t *testing.T) {
 					a.Library, a.Cause, m.ErrorGroup().Pattern, b.Cause, other.ErrorGroup().Pattern)
 			}
 		}
+	}
+}
+
+// BenchmarkErrorGroup measures ordinary errors, and long ones in which a short value repeats.
+func BenchmarkErrorGroup(b *testing.B) {
+	var recorded []string
+	for _, e := range recordedErrors(b) {
+		recorded = append(recorded, e.Text)
+	}
+
+	for _, c := range []struct {
+		name  string
+		texts []string
+	}{
+		{"recorded", recorded},
+		{"query", []string{"Failed query: select " + strings.Repeat(`"orders"."item", `, 108) + `from "orders" where id = $1`}},
+		{"escaped", []string{"no such object " + strings.Repeat("%E6%8A%A5", 220)}},
+		{"sums", []string{strings.Repeat("1+", 1000)}},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			for i := 0; b.Loop(); i++ {
+				m := Message{LastError: c.texts[i%len(c.texts)]}
+				m.ErrorGroup()
+			}
+		})
 	}
 }
 
