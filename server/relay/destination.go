@@ -209,7 +209,9 @@ func (d *destination) handle(ctx context.Context, m *storage.Claimed) broker.Set
 	case failure.DeadCode != "":
 		s = d.deadLetter(failure.DeadCode, failure)
 	case failure.Gone && to == (recipient{}) && d.unroutable == "" && d.pause(ctx):
-		s.Action = storage.ActionRelease
+		// The delay puts the message behind the others. In its place, it would pause the queue again
+		// as soon as that is resumed (S20).
+		s = broker.Settlement{Action: storage.ActionRelease, Delay: time.Millisecond}
 	case !failure.Unroutable, policy == "retry", failure.Uncertain && unroutableFor < unroutableGrace:
 		return d.retry(&m.Message, to, failure)
 	case policy == "drop":

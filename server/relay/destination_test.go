@@ -288,6 +288,25 @@ func TestDestination_FailuresSelectTheAction(t *testing.T) {
 	}
 }
 
+func TestDestination_MessageThatPausedTheQueueGoesLast(t *testing.T) {
+	withRelay(t, `destinations: {out: {mem: {}, concurrency: 1}}`, func(t *testing.T, r *testReplica) {
+		r.onSend(func(_ context.Context, d *Delivery) error {
+			if string(d.Body) == "gone" {
+				return &SendError{Err: errors.New("HTTP 410"), Unroutable: true, Gone: true}
+			}
+			return nil
+		})
+		r.add("out", withPayloads("gone", "b", "c")...)
+		advance(time.Minute)
+		require.True(t, r.settings("out").Paused)
+
+		_, err := r.admin.SetPaused(t.Context(), access.Caller{}, "out", false)
+		require.NoError(t, err)
+		advance(time.Minute)
+		require.Equal(t, []string{"gone", "b", "c", "gone"}, r.bodies())
+	})
+}
+
 func TestDestination_ExplainQueueReportsAnOutage(t *testing.T) {
 	withRelay(t, `destinations: {out: {mem: {}}, other: {mem: {}}}`, func(t *testing.T, r *testReplica) {
 		explain := func(queue string) []diagnosis.QueueFinding {
