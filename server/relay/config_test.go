@@ -2,6 +2,8 @@ package relay
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -69,6 +71,17 @@ func TestConfig_ErrorsNameTheirPath(t *testing.T) {
 	for _, config := range []string{"", "# comment", "---", "listen: x\nsources:", "destinations: {a: &same {mem: {}}, b: *same}"} {
 		_, err := new(memPeer).parse(config)
 		require.NoError(t, err, config)
+	}
+}
+
+func TestConfig_BlankSecretIsRefused(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	require.NoError(t, os.WriteFile(file, []byte(" \t\n"), 0o600))
+
+	for _, from := range []string{"env: BLANK", "file: '" + file + "'"} {
+		_, err := new(memPeer).parse("sources: {a: {mem: {token: {" + from + "}}}}")
+		require.ErrorContains(t, err, "sources.a.mem.token: ", from)
+		require.ErrorContains(t, err, "white space", from)
 	}
 }
 

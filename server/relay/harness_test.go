@@ -86,7 +86,8 @@ func (p *memPeer) parse(text string) (*Config, error) {
 		return memEndpoint{p, address}, spec.Webhook, err
 	}
 	return Parse([]byte(text), ParseOptions{
-		Getenv: func(name string) string { return map[string]string{"SECRET": testSecret}[name] }, OtherKeys: []string{"listen"},
+		Getenv:    func(name string) string { return map[string]string{"SECRET": testSecret, "BLANK": "\n"}[name] },
+		OtherKeys: []string{"listen"},
 		Protocols: []Protocol{{
 			Name: "mem", TextHeaders: true, CloudEventsPrefix: "ce-",
 			NewSender: func(s *Section) (Sender, error) {

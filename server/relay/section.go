@@ -290,8 +290,8 @@ func (p *parser) decodeSecret(node *yaml.Node, path string, s *Secret) error {
 	}
 	var value string
 	if from.Env != "" {
-		if value = p.Getenv(from.Env); value == "" {
-			return fmt.Errorf("%s: environment variable %s is empty or not set", path, from.Env)
+		if value = p.Getenv(from.Env); strings.TrimSpace(value) == "" {
+			return fmt.Errorf("%s: environment variable %s is not set, empty or only white space", path, from.Env)
 		}
 	} else {
 		p.secretFiles = append(p.secretFiles, p.resolve(from.File))
@@ -299,8 +299,8 @@ func (p *parser) decodeSecret(node *yaml.Node, path string, s *Secret) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", path, err)
 		}
-		if value = strings.TrimRight(string(data), "\r\n"); value == "" {
-			return fmt.Errorf("%s: %s is empty", path, from.File)
+		if value = strings.TrimRight(string(data), "\r\n"); strings.TrimSpace(value) == "" {
+			return fmt.Errorf("%s: %s is empty or only white space", path, from.File)
 		}
 	}
 	p.secrets = append(p.secrets, value)
