@@ -74,7 +74,9 @@ func (b *heartbeat) renew(ctx context.Context, req *queueboxv1.BatchRenewRequest
 	resp, err := b.client.worker.BatchRenew(ctx, req)
 	if err == nil && b.expireOnClose {
 		b.warning.Do(func() {
-			b.client.logger.WarnContext(ctx, "renewed outside the Heartbeat stream; until it works, a crash leaves leases to expire", "queue", req.GetQueue())
+			const text = "the Heartbeat stream is unavailable, so ExpireOnClose has no effect; leases are still renewed, " +
+				"but after a crash their messages wait until they expire"
+			b.client.logger.WarnContext(ctx, text, "queue", req.GetQueue())
 		})
 	}
 	return resp.GetResults(), used, err
