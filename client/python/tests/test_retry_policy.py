@@ -3,12 +3,15 @@
 import asyncio
 import os
 import sqlite3
+import sys
 from contextlib import closing
 from datetime import timedelta
 
 import pytest
 
 from queuebox import (
+    AsyncClient,
+    AsyncWorker,
     Cause,
     Client,
     DeadReason,
@@ -97,6 +100,40 @@ def test_timeout_of_an_interrupted_job_follows_the_queue(cause):
     jobs[0].cancellation._signal(Cause.TIMEOUT)
     outcome = timed_out(jobs[0], Handler(fail, (), offline, timeout=1, retry=ONCE))
     assert (outcome.action, outcome.delay_ms) == (Action.RETRY, None)
+
+
+def test_end_of_an_asyncio_program_follows_the_queue(queue):
+    message = queue.enqueue(0)
+
+    async def main():
+        started = asyncio.Event()
+        worker = AsyncWorker(client)
+
+        @worker.handler(client.queue(queue.name), retry=ONCE)
+        async def handle(job):
+            started.set()
+            await asyncio.sleep(600)
+
+        running = asyncio.create_task(worker.run())
+        await started.wait()
+        return running
+
+    client = AsyncClient(timeout=60)
+    asyncio.run(main())  # It cancels the worker's task and the handler's at once.
+    asyncio.run(client.close())
+
+    state = queue.state(message.id)
+    assert (state.state, state.attempt) == ("PENDING", 1) and "CancelledError" in state.last_error
+
+
+def test_cancellation_of_another_task_is_a_failure():
+    async def handle(job):
+        other = asyncio.create_task(asyncio.sleep(600))
+        other.cancel()
+        await other
+
+    expected = "dead_letter" if sys.version_info >= (3, 11) else "retry"
+    assert run_handler(offline, handle, 0, retry=ONCE).outcome == expected
 
 
 def test_crash_isolation_keeps_the_limit_of_the_server(client, queue):

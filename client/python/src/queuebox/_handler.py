@@ -165,6 +165,12 @@ class Handler:
                     await asyncio.wrap_future(renewal)
                 result = await self._function(job)
             return _returned(job, result, self.retry)
+        except asyncio.CancelledError as error:
+            # At the end of a program, asyncio cancels the task before the worker signals it (K21).
+            # Python 3.10 cannot tell that from the cancellation of a task that the handler awaits.
+            own_task = getattr(task, "cancelling", lambda: True)()
+            interrupted = own_task and job.cancellation.cause is None
+            return _raised(job, error, RetryPolicy() if interrupted else self.retry)
         except BaseException as error:
             return _raised(job, error, self.retry)
 
