@@ -124,8 +124,8 @@ func (r *run) timeOut(ctx context.Context, h *Handle, route *route) {
 // settle completes, retries, dead-letters or releases h, according to the handler's decision.
 func (r *run) settle(ctx context.Context, h *Handle, policy RetryPolicy, d *decision.Decision) {
 	if h.done() {
-		// The handler settled the claim, the claim was lost, or shutdown released it.
-		if d.Err != nil {
+		// The handler settled the claim, the claim was lost, or shutdown released and logged it.
+		if d.Err != nil && !r.interrupted(d) {
 			r.logger.WarnContext(ctx, "handler failed after its claim ended", logAttributes(h, d)...)
 		}
 		return
@@ -151,14 +151,14 @@ func (r *run) settle(ctx context.Context, h *Handle, policy RetryPolicy, d *deci
 		settled, err = h.releaseUnhandled(ctx, d.Text)
 	case d.Action == decision.Release:
 		settled, err = h.Release(ctx, d.Delay)
-	case d.PlainError && r.handlerCtx.Err() != nil:
-		// Shutdown interrupted the handler. Release the message so that this delivery does not
-		// count toward its attempt limit. Interruptions are normal during shutdown, so do not log a
-		// warning; run.stop logs the number of released messages.
+	case r.interrupted(d):
+		// Release the message so that this delivery does not count toward its attempt limit.
 		settled, err = h.Release(ctx, 0)
 		if err == nil {
-			r.released.Add(1)
-			r.logger.DebugContext(ctx, "handler interrupted by shutdown; message released", logAttributes(h, d)...)
+			r.recordRelease(h)
+			return
+		}
+		if errors.Is(err, ErrAlreadySettled) { // run.stop is releasing it
 			return
 		}
 	default:
@@ -196,6 +196,11 @@ func (r *run) settle(ctx context.Context, h *Handle, policy RetryPolicy, d *deci
 	if err != nil {
 		r.logSettleError(h, err)
 	}
+}
+
+// interrupted reports whether a handler's failure is put down to shutdown (K10).
+func (r *run) interrupted(d *decision.Decision) bool {
+	return d.PlainError && r.handlerCtx.Err() != nil
 }
 
 // A worker repeats a completion whose follow-ups have no room up to roomRetries times.

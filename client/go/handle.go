@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
@@ -79,6 +80,8 @@ type Handle struct {
 	// cancelHandler cancels the context of a Worker's handler. It is nil for a handle returned by
 	// Client.Claim. Otherwise it is set once, under renewer.mu, before the handler starts.
 	cancelHandler context.CancelCauseFunc
+	// handlerStart is when a Worker's handler started, or nil if none has.
+	handlerStart atomic.Pointer[time.Time]
 
 	// saveMu serializes checkpoints and progress reports, and guards sequence. The server ignores a
 	// save that a later one overtook, although the later one may not replace both values.

@@ -241,6 +241,7 @@ func (r *run) runJob(j *job) {
 	}
 
 	began := now()
+	h.handlerStart.Store(&began)
 	r.attempt(j.ctx, h, func() {
 		j.returned = true
 		j.watch.Returned() // a slow settlement is not a stuck handler
@@ -374,7 +375,17 @@ func (r *run) release(h *Handle, delay time.Duration) {
 		return
 	}
 	if delay == 0 {
-		r.released.Add(1) // a zero delay means that the message was released because of shutdown
+		r.recordRelease(h) // a zero delay means that the message was released because of shutdown
+	}
+}
+
+// recordRelease counts a message that shutdown has released. It names an interrupted job, which
+// keeps its place, and so blocks a handler for good if every stop interrupts it (K7).
+func (r *run) recordRelease(h *Handle) {
+	r.released.Add(1)
+	if start := h.handlerStart.Load(); start != nil {
+		ran := now().Sub(*start).Round(time.Millisecond)
+		r.logger.Warn("releasing message: interrupted by shutdown", h.logArgs("ran", ran)...)
 	}
 }
 

@@ -248,7 +248,7 @@ func TestWorker_StopWaitsEightyPercentThenReleasesTheRest(t *testing.T) {
 	})
 }
 
-// A graceful shutdown logs one summary instead of a warning per handler. Panics are still logged.
+// A graceful shutdown logs a summary, and one warning for each interrupted job. Panics are still logged.
 //
 // Rules: K7
 func TestWorker_ShutdownLogsSummary(t *testing.T) {
@@ -261,6 +261,9 @@ func TestWorker_ShutdownLogsSummary(t *testing.T) {
 			if h.Message().ID == "m1" {
 				panic("handler bug")
 			}
+			if h.Message().ID == "m2" {
+				time.Sleep(1500 * time.Millisecond) // fails after its message was released
+			}
 			return fmt.Errorf("query: %w", ctx.Err())
 		})
 		time.Sleep(time.Minute)
@@ -269,17 +272,19 @@ func TestWorker_ShutdownLogsSummary(t *testing.T) {
 		require.Len(t, f.seen("release"), 3)
 		var logged []string
 		for line := range strings.Lines(log.String()) {
-			if strings.Contains(line, "level=INFO") {
-				_, line, _ = strings.Cut(line, "msg=")
+			if !strings.Contains(line, "handler bug") {
+				_, line, _ = strings.Cut(line, "level=")
 				logged = append(logged, strings.TrimSpace(line))
-			} else {
-				require.Contains(t, line, "handler bug")
 			}
 		}
-		require.Equal(t, []string{
-			`"worker started" queue=q worker_id=w concurrency=4`,
-			`"worker stopping; waiting for handlers" queue=q handlers=4 wait=8s within=10s`,
-			`"worker stopped" queue=q released=3 took=8s`,
+		require.Contains(t, log.String(), "handler bug")
+		require.ElementsMatch(t, []string{
+			`INFO msg="worker started" queue=q worker_id=w concurrency=4`,
+			`INFO msg="worker stopping; waiting for handlers" queue=q handlers=4 wait=8s within=10s`,
+			`WARN msg="releasing message: interrupted by shutdown" queue=q message_id=m2 attempt=1 ran=1m9s`,
+			`WARN msg="releasing message: interrupted by shutdown" queue=q message_id=m3 attempt=1 ran=1m8s`,
+			`WARN msg="releasing message: interrupted by shutdown" queue=q message_id=m4 attempt=1 ran=1m8s`,
+			`INFO msg="worker stopped" queue=q released=3 took=9.5s`,
 		}, logged)
 	})
 }

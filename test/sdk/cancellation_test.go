@@ -1,6 +1,7 @@
 package sdk
 
 import (
+	"regexp"
 	"slices"
 	"time"
 
@@ -182,6 +183,34 @@ func shutdownKeepsPlace(s *scenario) {
 	s.Equal(long, s.connect().work(1).firstStarts(2), "S20: an interrupted job keeps its place")
 }
 
+// Rules: K7
+func shutdownNamesJobs(s *scenario) {
+	never, _ := s.gate()
+	obeys := s.enqueueTask("export", awaitCancel, throw)
+	ignores := s.enqueueTask("export", never)
+	finishes := s.enqueueTask("export", awaitCancel)
+	snoozes := s.enqueueTask("export", awaitCancel, step("snooze", obj{"ms": 0}))
+
+	queue := workQueue(s.queue, 4, obj{"tasks": []string{"export"}})
+	d := s.connect().work(0, obj{"queues": []obj{queue}, "stop_timeout_ms": leases(7).Milliseconds()})
+	d.await("started", obeys, ignores, finishes, snoozes)
+	d.terminate()
+	d.awaitExit()
+
+	for _, id := range []string{obeys, ignores} {
+		lines := regexp.MustCompile(`.*`+regexp.QuoteMeta(id)+`.*`).FindAllString(d.log(), -1)
+		s.Len(lines, 1, "K7: an interrupted job is logged once")
+		for _, part := range []string{"WARN", "interrupted by shutdown", s.queue, "export", `ran=\d|after [\d.]+ m?s`} {
+			s.Regexp(part, lines[0], "K7: the warning names the job and its duration")
+		}
+	}
+
+	s.completes("K7: a handler can finish after its signal", finishes)
+	for _, id := range []string{finishes, snoozes} {
+		s.NotContains(d.log(), id, "K7: only interrupted jobs are logged")
+	}
+}
+
 func shutdownDuringClaim(s *scenario) {
 	// An SDK may wait only a fraction of its stop timeout for the delayed response.
 	d := s.connect().work(1, obj{"stop_timeout_ms": leases(50).Milliseconds()})
@@ -194,4 +223,5 @@ func shutdownDuringClaim(s *scenario) {
 	resume()
 	d.awaitExit()
 	s.Contains([]string{"PENDING", "COMPLETED"}, state(s.message(id)), "shutdown leaves no message claimed")
+	s.NotContains(d.log(), id, "K7: a message that never started is not logged")
 }

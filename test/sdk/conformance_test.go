@@ -35,6 +35,7 @@ var scenarios = []struct {
 	{"Shutdown", parallel, shutdown, countsInterruptedAttempt},
 	{"ShutdownDuringClaim", parallel, shutdownDuringClaim, discardsDelivery},
 	{"ShutdownKeepsPlace", parallel, shutdownKeepsPlace, delaysReleases},
+	{"ShutdownNamesJobs", parallel, shutdownNamesJobs, forgetsTask},
 	{"RepeatedSIGTERM", parallel, repeatedSignal("TERM"), exitsOnSecondSignal},
 	{"RepeatedSIGINT", parallel, repeatedSignal("INT"), exitsOnSecondSignal},
 	{"LateSIGINT", parallel, lateInterrupt, ignoresLateInterrupt},

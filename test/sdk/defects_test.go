@@ -29,6 +29,10 @@ func delaysReleases(*scenario) defect {
 	return defect{failure: "an interrupted job keeps its place", wire: each(func(r *pb.ReleaseRequest) { r.DelayMs = 1 })}
 }
 
+func forgetsTask(*scenario) defect {
+	return defect{failure: "the warning names the job", wire: each(func(m *pb.ClaimedMessage) { m.Message.Attributes = nil })}
+}
+
 func discardsDelivery(*scenario) defect {
 	var deliveries atomic.Int32
 	return defect{failure: "shutdown leaves no message claimed", wire: func(f frame) error {

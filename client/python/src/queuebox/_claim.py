@@ -33,6 +33,8 @@ class Claim:
         self.deadline = sent + remaining
         self.start_by = self.deadline - self.lease / 5
         self.confirm_by = received + self.lease
+        # When a worker passed the message to a runner.
+        self.assigned_at = received
         # The only field that a handler's thread writes.
         self.started = False
         self.changed = asyncio.Event()
@@ -69,6 +71,11 @@ class Outcome:
     error_type: str = ""
     result_error: str = ""
     unhandled_error: str = ""
+
+    @property
+    def keeps_place(self) -> bool:
+        """Whether this is a plain release, which only a shutdown sends for a running job."""
+        return self.action is Action.RELEASE and not self.delay_ms and not self.unhandled_error
 
     def size(self) -> int:
         """Estimates the encoded size in bytes."""

@@ -189,8 +189,6 @@ class Consumer:
         for runner in set(self._runners.values()):
             runner.close()
         for job in list(self._deadlines):
-            if self._running[job].state == "held":
-                log.warning("releasing %r, because its handler did not stop in time", job)
             self._decide(job, Outcome(Action.RELEASE))
         self._changed.set()
 
@@ -315,6 +313,7 @@ class Consumer:
 
             self._core.running.add((claim.queue, claim.id))
             self._running[job] = claim
+            claim.assigned_at = monotonic()
             self._start_timer(handler, job)
             batches.setdefault(self._runners[handler], []).append((handler, job))
 
@@ -370,6 +369,12 @@ class Consumer:
         claim = self._running[job]
         if job._lost:
             claim.state = "lost"
+
+        # The message keeps its place, and so blocks a handler if every stop interrupts it (K7).
+        interrupted = claim.started and outcome.keeps_place
+        if interrupted and claim.state == "held":
+            ran = monotonic() - claim.assigned_at
+            log.warning("releasing %s: interrupted by shutdown after %.1f s", claim, ran)
         self._settle(claim, outcome)
 
     def _settle(self, claim: Claim, outcome: Outcome) -> None:

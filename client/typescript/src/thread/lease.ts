@@ -32,7 +32,8 @@ export class Lease {
    * join no batch. The lock also protects the claim, so only the server can declare it lost.
    */
   transactional = false;
-  started = false;
+  /** When the handler started, if it has. */
+  startedAt: number | undefined;
   retry: RetryPolicy | undefined;
   /** True once the handler has been asked to stop. */
   signalled = false;

@@ -61,7 +61,7 @@ export class Leases implements HeartbeatListener {
     switch (command.type) {
       case "started":
         if (lease.suspect) this.#runningSuspects.add(lease);
-        lease.started = true;
+        lease.startedAt = performance.now();
         lease.retry = command.retry;
         lease.turnEndsAt = Infinity;
         lease.timeoutMs = command.timeoutMs;
@@ -167,7 +167,7 @@ export class Leases implements HeartbeatListener {
       const keepsWaiting = lease.patient && this.#runningSuspects.size === 0;
       lease.turnEndsAt = keepsWaiting ? now + maxTurnWaitMs : Infinity;
       if (!keepsWaiting && takeTurn(lease.turn)) this.#takeBack(lease);
-    } else if (lease.timeoutAt <= now && lease.started) {
+    } else if (lease.timeoutAt <= now && lease.startedAt !== undefined) {
       const error = `the handler timed out after ${lease.timeoutMs} ms`;
       this.#warn(lease, `${error}; it occupies its slot until it returns`);
       this.#force(lease, "timeout", lease.failed({ type: "retry", error }));
@@ -228,8 +228,16 @@ export class Leases implements HeartbeatListener {
     // The timer is late if the process was suspended.
     if (lease.deadline <= performance.now()) return this.#lose(lease, expired);
 
+    if (settlement.type === "release" && !settlement.delayMs) this.#warnIfInterrupted(lease);
     lease.state = "settling";
     this.#settler.add(lease, settlement);
+  }
+
+  /** The message keeps its place, and so blocks a handler if every stop interrupts it (K7). */
+  #warnIfInterrupted(lease: Lease): void {
+    if (lease.startedAt === undefined || lease.shutdownReleaseAt === Infinity) return;
+    const ranMs = Math.round(performance.now() - lease.startedAt);
+    this.#warn(lease, `interrupted by shutdown after ${ranMs} ms; releasing the message`);
   }
 
   #onSettled(lease: Lease, result: SettleOutcome | Status): void {

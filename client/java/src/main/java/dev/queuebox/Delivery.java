@@ -124,7 +124,6 @@ final class Delivery implements Runnable {
   void releaseForShutdown() {
     if (decide()) {
       settle(new Settlement.Release(0));
-      log.warn("releasing {}: its handler did not return before the stop timeout", lease);
     }
   }
 
@@ -155,6 +154,13 @@ final class Delivery implements Runnable {
   }
 
   private void settle(Settlement settlement) {
+    // The message keeps its place, and so blocks a handler if every stop interrupts it (K7).
+    boolean keepsPlace = settlement instanceof Settlement.Release release && release.delayMs() == 0;
+    if (keepsPlace && startTime != Long.MAX_VALUE && lease.held()) {
+      long ranMs = Threads.now() - startTime;
+      log.warn("releasing {}: interrupted by shutdown after {} ms", lease, ranMs);
+    }
+
     lease.settleOrLog(settlement).whenComplete((outcome, error) -> settled.complete(null));
   }
 
