@@ -1,5 +1,6 @@
 """An application that the tests run in other processes."""
 
+import atexit
 import ctypes
 import logging
 import multiprocessing
@@ -45,6 +46,12 @@ def handle(job):
                 signal.raise_signal(signal.SIGTERM)
                 os._exit(0)
             return os.waitstatus_to_exitcode(os.wait()[1])
+        case "leave a program":
+            atexit.register(print, "exited", flush=True)
+            os.system("sleep 100 &")
+        case "hang at exit":
+            atexit.register(time.sleep, 600)
+            atexit.register(print, "exiting", flush=True)
         case "log":
             logging.getLogger("app").info("from the handler")
         case "wait":
@@ -56,6 +63,9 @@ def handle(job):
             job.follow_up(client.queue(job.queue), "transaction", idempotency_key="next")
     return os.getpid()
 
+
+one_job_worker = Worker(client)
+one_job_worker.handler(queue, processes=True, max_jobs=1)(handle)
 
 stuck_worker = Worker(client, stop_timeout=0.05)
 stuck_async_worker = AsyncWorker(client, stop_timeout=0.05)

@@ -1,9 +1,11 @@
 import json
 import logging
 import os
+import re
 import subprocess
 import sys
 import threading
+import time
 import uuid
 from contextlib import contextmanager
 from pathlib import Path
@@ -28,6 +30,16 @@ def running(*command, **options):
 
 def python(*arguments):
     return subprocess.run([sys.executable, *arguments], cwd=TESTS, text=True, capture_output=True)
+
+
+def wait_for_group(leader):
+    """Waits until a process and the programs that it started have ended."""
+    command = ["ps", "-A", "-o", "pgid=", "-o", "stat="]
+    deadline = time.monotonic() + 60
+    # An orphan stays a zombie in a container whose first process does not reap it.
+    while re.search(rf"(?m)^ *{leader} +[^Z ]", subprocess.check_output(command, text=True)):
+        assert time.monotonic() < deadline, f"a process of group {leader} is still running"
+        time.sleep(0.1)
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from subprocess import PIPE
 
 import app
 import pytest
-from conftest import python, running
+from conftest import python, running, wait_for_group
 
 from queuebox import MessageFailedError, QueueBoxError, Worker
 
@@ -169,3 +169,37 @@ def test_process_is_replaced_after_max_jobs(client, queue):
     with worker:
         first, second, third = (queue.enqueue("pid").result() for _ in range(3))
     assert first == second != third
+
+
+def test_process_exits_normally_after_its_last_job(queue, start):
+    sent = queue.enqueue("leave a program")
+    worker = start("-m", "queuebox", "app:one_job_worker")
+    assert worker.stdout.readline() == "exited\n"
+    wait_for_group(sent.result())
+    assert worker.poll() is None
+
+
+def test_process_that_hangs_at_its_exit_is_killed(queue, start):
+    hanging = queue.enqueue("hang at exit")
+    worker = start("-m", "queuebox", "app:one_job_worker")
+    assert worker.stdout.readline() == "exiting\n"
+    assert queue.enqueue("pid", max_attempts=1).result() != hanging.result()
+    wait_for_group(hanging.result())
+
+
+def test_idle_process_exits_normally_at_a_stop(queue, start):
+    sent = queue.enqueue("leave a program")
+    worker = start("-m", "queuebox", "app:worker")
+    sent.result()
+    worker.terminate()
+    output, errors = worker.communicate(timeout=60)
+    assert (output, worker.returncode) == ("exited\n", 0) and "Traceback" not in errors
+
+
+def test_stop_timeout_limits_the_exit_of_a_process(client, queue, monkeypatch):
+    monkeypatch.setattr("queuebox._processes._EXIT_TIMEOUT", 600)
+    worker = Worker(client, stop_timeout=0.5)
+    worker.handler(queue, processes=True)(app.handle)
+    with worker:
+        pid = queue.enqueue("hang at exit").result()
+    wait_for_group(pid)

@@ -95,9 +95,10 @@ class Consumer:
         pickled = pickle_handler([h for h in self._handlers.values() if h.processes])
         threads = ThreadRunner(self._report)
         tasks = TaskRunner(self._report, loop) if loop else threads
-        processes = ProcessRunner(self._report, pickled, self._shared.get("max_jobs", math.inf))
+        max_jobs = self._shared.get("max_jobs", math.inf)
+        self._processes = ProcessRunner(self._report, pickled, max_jobs)
         self._runners = {
-            h: processes if h.processes else tasks if h.is_async else threads
+            h: self._processes if h.processes else tasks if h.is_async else threads
             for h in self._handlers.values()
         }
 
@@ -164,11 +165,13 @@ class Consumer:
         self._on_stuck(self.stuck)
 
     async def drain(self) -> None:
-        """Waits for handlers and settlements.
+        """Waits for handlers, settlements and the exit of handlers' processes.
 
-        It cancels the handlers at 80% of the stop timeout, and releases their messages at 90%.
+        It cancels the handlers at 80% of the stop timeout. At 90%, it kills the processes and
+        releases the messages.
         """
         self._release_unstarted()
+        self._processes.drain()
 
         loop = self._core.runtime.loop
         timers = (
@@ -177,6 +180,7 @@ class Consumer:
         )
         while self._deadlines or self._settling:
             await self._change()
+        await self._processes.wait_until_drained()
         for timer in timers:
             timer.cancel()
 

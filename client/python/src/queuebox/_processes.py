@@ -20,7 +20,7 @@ from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection
 from multiprocessing.util import Finalize
 from queue import SimpleQueue
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any, cast
 
 from ._claim import Claim, Outcome
@@ -39,6 +39,7 @@ LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 
 # Durations in seconds.
 _START_TIMEOUT = 120
+_EXIT_TIMEOUT = 5
 _POLL_INTERVAL = 0.05
 
 
@@ -61,7 +62,16 @@ class ProcessRunner(ThreadRunner):
         self._children: set[_Child] = set()
         self._closed = False
 
+    def drain(self) -> None:
+        """Lets each process exit as soon as it is idle. No job may start afterwards."""
+        super().close()
+
+    async def wait_until_drained(self) -> None:
+        while self._children and not self._closed:
+            await asyncio.sleep(_POLL_INTERVAL)
+
     def close(self) -> None:
+        """Kills the remaining processes."""
         self._closed = True
         super().close()
         for child in self._children.copy():
@@ -72,7 +82,7 @@ class ProcessRunner(ThreadRunner):
         while assignment := self._assignments.get():
             handler, job = assignment
             try:
-                if child and (child.jobs >= self._max_jobs or not child.process.is_alive()):
+                if child and not child.process.is_alive():
                     self._discard(child)
                     child = None
                 if not child:
@@ -87,8 +97,12 @@ class ProcessRunner(ThreadRunner):
                 child, outcome = None, self._failed(handler, job, error, child)
             self._report(job, outcome)
 
+            if child and child.jobs >= self._max_jobs:
+                self._retire(child)
+                child = None
+
         if child:
-            self._discard(child)
+            self._retire(child)
 
     def _failed(
         self, handler: Handler, job: Job[Any], error: Exception, child: "_Child | None"
@@ -108,11 +122,15 @@ class ProcessRunner(ThreadRunner):
         # A retry policy does not cover a crash, whichever process it ends (K21).
         return Outcome(Action.RETRY, text, error_type="crash")
 
+    def _retire(self, child: "_Child") -> None:
+        child.exit()
+        self._discard(child)
+
     def _discard(self, child: "_Child") -> None:
-        self._children.discard(child)
         child.kill()
         child.process.join()
         child.pipe.close()
+        self._children.discard(child)
 
 
 class _Child:
@@ -120,6 +138,7 @@ class _Child:
 
     def __init__(self, pickled: bytes) -> None:
         self.busy, self.jobs = False, 0
+        self._exiting = False
         context = multiprocessing.get_context("spawn")
         self.pipe, remote = context.Pipe()
         self.process = context.Process(
@@ -139,10 +158,22 @@ class _Child:
     def _kill(self) -> None:
         """Kills the process and the programs that its handlers started."""
         # An idle process may have exited so long ago that its ID has been reused.
-        if sys.platform != "win32" and self.process.pid and (self.busy or self.process.is_alive()):
+        watched = self.busy or self._exiting
+        if sys.platform != "win32" and self.process.pid and (watched or self.process.is_alive()):
             with suppress(OSError):  # The group does not exist yet, or is empty.
                 os.killpg(self.process.pid, signal.SIGKILL)
         self.process.kill()
+
+    def exit(self) -> None:
+        """Asks the idle process to exit, and gives it time to run its `atexit` functions."""
+        self._exiting = self.process.is_alive()
+        with suppress(OSError):  # It has exited already.
+            self.pipe.send(("exit", None))
+
+        # `join` would also wait for the programs that have inherited the process's sentinel.
+        deadline = monotonic() + _EXIT_TIMEOUT
+        while self.process.is_alive() and monotonic() < deadline:
+            sleep(_POLL_INTERVAL)
 
     def wait_until_ready(self) -> None:
         with suppress(EOFError):
@@ -211,7 +242,7 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     handlers = pickle.loads(pickled)
     logging.basicConfig(level=log_level, format=LOG_FORMAT)  # Unless an import has set up logging.
 
-    assignments: SimpleQueue[Assignment] = SimpleQueue()
+    assignments: SimpleQueue[Assignment | None] = SimpleQueue()
     requests: SimpleQueue[Future[Any]] = SimpleQueue()
     sending = threading.RLock()  # A handler may save checkpoints from several threads.
     running: list[Claim] = []
@@ -244,6 +275,8 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
                         job._span = span
                         job._lease = (claim, confirm)
                         assignments.put((handler, job))
+                    case "exit", _:
+                        assignments.put(None)
                     case "cancel", cause:
                         claim.cancellation._signal(cause)
                     case "work", Exception() as error:
@@ -260,15 +293,15 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     loop = asyncio.new_event_loop()
     pipe.send("ready")
 
-    while True:
-        handler, job = assignments.get()
+    while assignment := assignments.get():
+        handler, job = assignment
         if handler.is_async:
             outcome = loop.run_until_complete(handler.run_async(job))
         else:
             outcome = copy_context().run(handler.run, job)
 
         with suppress(Exception):
-            sys.stdout.flush()  # The process is killed when the worker stops.
+            sys.stdout.flush()  # A later job can get the process killed.
         with sending:
             running.clear()
             pipe.send(("outcome", outcome, job._lost))

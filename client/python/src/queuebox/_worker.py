@@ -139,7 +139,8 @@ class BaseWorker:
             retry: This handler's own attempt limit and backoff. By default, the queue's apply.
             processes: Run each concurrent handler in its own process. Use it for code that holds
                 the GIL, can crash, or must be killed at the timeout.
-            max_jobs: Replace a process after this many jobs. By default, it is kept.
+            max_jobs: End a process after this many jobs, and start another for the next. It has
+                5 s to run its `atexit` functions. By default, it is kept until the worker stops.
         """
         if not isinstance(queue, BaseQueue) or queue._core is not self._core:
             raise invalid("queue", "must come from the queue method of the worker's client")
