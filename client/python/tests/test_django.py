@@ -451,6 +451,8 @@ def test_threads_share_a_client(task):
         ({"OPTIONS": {"tasks": {"a.b": 3}}}, "'a.b'.*mapping"),
         ({"OPTIONS": {"tasks": {"a.b": {"retries": 1}}}}, "'a.b'.*retries"),
         ({"OPTIONS": {"tasks": {"*": {"max_attempts": 0}}}}, "max_attempts must"),
+        ({"OPTIONS": {"tasks": {"a.b": {"timeout": 0}}}}, "'a.b'.*timeout must"),
+        ({"OPTIONS": {"tasks": {"*": {"timeout": "60"}}}}, "timeout must"),
     ],
 )
 def test_invalid_settings(params, text):
@@ -629,8 +631,28 @@ def test_periodic_task_follows_its_retry_policy(settings, queue, policies, event
     assert [status for status, _ in events] == ["RUNNING", "FAILED"]
 
 
-def test_command_refuses_the_policy_of_an_unknown_task(settings, policies):
-    policies["shop.tasks.not_a_task"] = {"max_attempts": 1}
+def test_timeout_and_policy_fall_back_separately():
+    tasks = {
+        "*": {"max_attempts": 1, "timeout": 10},
+        "timed": {"timeout": 20},
+        "endless": {"timeout": None},
+        "retried": {"max_attempts": 3},
+        "empty": {},
+    }
+    backend = QueueBoxBackend("default", {"OPTIONS": {"tasks": tasks}})
+    assert [(backend._policy(name).max_attempts, backend._timeout(name, 5)) for name in tasks] == [
+        (1, 10),
+        (1, 20),
+        (1, None),
+        (3, 10),
+        (None, 10),
+    ]
+    assert QueueBoxBackend("default", {})._timeout("any", 5) == 5
+
+
+@pytest.mark.parametrize("entry", [{"max_attempts": 1}, {"timeout": 1}])
+def test_command_refuses_the_entry_of_an_unknown_task(settings, policies, entry):
+    policies["shop.tasks.not_a_task"] = entry
     with manage(settings, "queuebox_worker") as worker:
         output = worker.stderr.read()
         assert worker.wait() == 1

@@ -32,7 +32,7 @@ from .. import (
     QueueSettings,
     RetryPolicy,
 )
-from .._arguments import new_key
+from .._arguments import new_key, seconds
 from .._offline import accepting_setup
 from .._values import ANY_TASK
 from ._commits import AfterCommits, in_atomic, in_manual_transaction, is_manual
@@ -118,8 +118,8 @@ class QueueBoxBackend(BaseTaskBackend):
     - "database": the alias of the database that QueueBox shares. Every enqueue is then a statement
       on its connection, and needs no server. Without it, an enqueue is sent after the commit.
     - "queues": for each queue's name, the arguments of the QueueSettings to declare.
-    - "tasks": for each task's module path, the arguments of its RetryPolicy. The entry "*" is for
-      the tasks that have none.
+    - "tasks": for each task's module path, the arguments of its RetryPolicy, and its "timeout" in
+      seconds or None. The entry "*" is for the tasks that have no policy, or no timeout.
     - "client": the arguments of Client.
     - "testing": whether it only records tasks, for queuebox.django.testing. By default, it does so
       under Django's test runner and pytest-django.
@@ -152,7 +152,7 @@ class QueueBoxBackend(BaseTaskBackend):
         except TypeError as error:
             raise ImproperlyConfigured(f"{where} has invalid queue settings: {error}") from None
 
-        self._policies = _retry_policies(where, self.options.get("tasks", {}))
+        self._policies, self._timeouts = _task_options(where, self.options.get("tasks", {}))
 
     @property
     def testing(self) -> bool:
@@ -273,6 +273,9 @@ class QueueBoxBackend(BaseTaskBackend):
     def _policy(self, task: str) -> RetryPolicy | None:
         return self._policies.get(task, self._policies.get(ANY_TASK))
 
+    def _timeout(self, task: str, default: float) -> Any:
+        return self._timeouts.get(task, self._timeouts.get(ANY_TASK, default))
+
     def _result(self, task: Task, result_id: str, enqueued: float, call: Call) -> TaskResult:
         return Result(
             task=task,
@@ -290,18 +293,26 @@ class QueueBoxBackend(BaseTaskBackend):
         )
 
 
-def _retry_policies(where: str, tasks: object) -> dict[str, RetryPolicy]:
+def _task_options(where: str, tasks: object) -> tuple[dict[str, RetryPolicy], dict[str, Any]]:
+    """Returns the retry policies and the timeouts, by module path."""
     if not isinstance(tasks, Mapping):
         raise ImproperlyConfigured(f'{where} must set "tasks" to a dict with module paths as keys')
 
-    policies = {}
-    for path, values in tasks.items():
+    policies, timeouts = {}, {}
+    for path, entry in tasks.items():
         try:
-            policies[path] = RetryPolicy(**values)
+            policy = {**entry}
+            if "timeout" in policy:
+                timeouts[path] = policy.pop("timeout")
+            if timeouts.get(path) is not None:
+                seconds("timeout", timeouts[path], positive=True)
+
+            if policy or path not in timeouts:  # A timeout alone keeps the policy of "*".
+                policies[path] = RetryPolicy(**policy)
         except (TypeError, QueueBoxError) as error:
-            problem = f"has an invalid retry policy for {path!r}: {error}"
+            problem = f"has an invalid entry for task {path!r}: {error}"
             raise ImproperlyConfigured(f"{where} {problem}") from None
-    return policies
+    return policies, timeouts
 
 
 def _test_client() -> Client:

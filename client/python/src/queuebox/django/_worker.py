@@ -70,10 +70,15 @@ def _require_outermost_transaction(connection: Any) -> None:
 
 
 def create_worker(
-    backend: QueueBoxBackend, queues: Iterable[str], stop_timeout: float = 30, **options: Any
+    backend: QueueBoxBackend,
+    queues: Iterable[str],
+    stop_timeout: float = 30,
+    timeout: float = 1800,
+    **options: Any,
 ) -> Worker:
     """Returns a worker for every known task. `options` are those of `Worker.handler`."""
-    if unknown := backend._policies.keys() - known_tasks().keys() - {ANY_TASK}:
+    configured = backend._policies.keys() | backend._timeouts.keys()
+    if unknown := configured - known_tasks().keys() - {ANY_TASK}:
         raise ImproperlyConfigured(
             f'the option "tasks" of TASKS[{backend.alias!r}] has the unknown tasks {unknown}; '
             "use the module path of a function that has @task"
@@ -84,9 +89,8 @@ def create_worker(
         for name, task in known_tasks().items():
             # With using(queue_name=...), any task can be in any queue.
             handler = partial(_run, backend, task.using(queue_name=queue, backend=backend.alias))
-            worker.handler(backend._queue(queue, name), retry=backend._policy(name), **options)(
-                handler
-            )
+            own = {"retry": backend._policy(name), "timeout": backend._timeout(name, timeout)}
+            worker.handler(backend._queue(queue, name), **own, **options)(handler)
     return worker
 
 
