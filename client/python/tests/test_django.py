@@ -13,6 +13,7 @@ import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
+from queue import SimpleQueue
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -26,7 +27,7 @@ from django.utils import timezone
 from shop import TASKS_MODULE
 from test_transactions import connect, django_settings, new_database, query
 
-from queuebox import Client, MessageFailedError, QueueBoxError, QueueSettings
+from queuebox import ClaimLostError, Client, MessageFailedError, QueueBoxError, QueueSettings
 from queuebox.django import QueueBoxBackend
 from queuebox.django._tasks_api import TaskResultDoesNotExist, signals, task_backends
 from queuebox.django._worker import create_worker
@@ -619,6 +620,53 @@ def test_signal_follows_the_retry_policy(settings, task, queue, policies, events
         with working(queue):
             assert finish(result).status == statuses[-1]
     assert [status for status, _ in events[1:]] == statuses
+
+
+@pytest.fixture
+def finished():
+    """A queue of the results that task_finished has sent."""
+    results = SimpleQueue()
+
+    def receive(sender, task_result, **_):
+        results.put(task_result)
+
+    signals.task_finished.connect(receive)
+    yield results
+    signals.task_finished.disconnect(receive)
+
+
+@pytest.mark.parametrize("fail", [False, True])
+def test_signal_reports_a_timeout(task, queue, finished, fail):
+    with working(queue, timeout=1):
+        task("outlive").enqueue(fail=fail)
+        first, last = finished.get(), finished.get()
+    assert (first.status, last.status) == ("READY", "FAILED")
+    assert [error.exception_class for error in first.errors + last.errors] == [TimeoutError] * 2
+
+
+def test_signal_reports_a_lost_claim(task, queue, database, finished):
+    with working(queue):
+        result = task("outlive").enqueue()
+        while not result.attempts:
+            time.sleep(0.01)
+            result.refresh()
+        [message] = queue.list_messages().messages
+        revoke = [SERVER, "messages", "revoke", queue.name, message.id, "--yes"]
+        subprocess.run(revoke, env={"QUEUEBOX_SERVER": database[1]}, check=True)
+        lost = finished.get()
+        queue.cancel(message.id)
+    assert lost.status == "READY"
+    assert [error.exception_class for error in lost.errors] == [ClaimLostError]
+
+
+def test_signal_reports_that_a_cancelled_task_has_failed(task, queue, finished):
+    with working(queue):
+        result = task("outlive").enqueue(fail=True)
+        while not result.attempts:
+            time.sleep(0.01)
+            result.refresh()
+        queue.cancel(idempotency_key=result.id)
+        assert finished.get().status == finish(result).status == "FAILED"
 
 
 def test_periodic_task_follows_its_retry_policy(settings, queue, policies, events):

@@ -130,8 +130,9 @@ class Consumer:
             self._start_timer(handler, job)
             return
 
+        job._timed_out = timed_out(job, handler)  # A handler may return right after its signal.
         job.cancellation._signal(Cause.TIMEOUT)
-        self._decide(job, timed_out(job, handler))
+        self._decide(job, job._timed_out)
         self._core.runtime.loop.call_later(1, self._warn_if_running, job)
 
     def _start_timer(self, handler: Handler, job: Job[Any]) -> None:

@@ -43,6 +43,8 @@ class Job(Generic[T]):
     # A worker sets these.
     _span: Any = None
     _lease: tuple[Claim, Callable[[], Future[float]]] | None = None
+    # What the worker has sent in place of the handler's outcome, after a timeout.
+    _timed_out: Outcome | None = None
 
     def __init__(
         self,

@@ -142,6 +142,18 @@ def commit_and_raise(context):
     raise KeyError
 
 
+@task(takes_context=True)
+def outlive(context, commit=False, fail=False):
+    """Ends after its cancellation signal."""
+    if commit:
+        with transaction.atomic():
+            complete(context, "committed")
+    context.job.cancellation.wait()
+    if fail:
+        context.job.cancellation.check()
+    return "late"
+
+
 @task(backend="immediate")
 def from_another_backend():
     return "ran"

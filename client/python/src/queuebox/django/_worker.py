@@ -14,8 +14,10 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, close_old_connections, connections, reset_queries
 from django.utils import timezone
 
-from .. import Job, QueueBoxError, Reject, Snooze, Worker
+from .. import Cause, ClaimLostError, Job, QueueBoxError, Reject, Snooze, Worker
+from .._claim import Outcome
 from .._codecs import encode_result
+from .._enums import Action
 from .._errors import invalid
 from .._handler import Unhandled, refuse_unrun_work
 from .._transactions import _AUTOCOMMIT, _SAVEPOINT
@@ -143,32 +145,75 @@ def run_attempt(
 ) -> object:
     """Runs the task's function inside `around`, updates `result` and sends Django's signals."""
     signals.task_started.send_robust(type(backend), task_result=result)
-    final = 0 < job.max_attempts <= job.attempt
 
     try:
         with around():
             value = _call(result, job)
         refuse_unrun_work(value)
-        if not job._in_transaction:
-            _succeed(result, _as_stored(value))
     except BaseException as error:
-        stopped = job.cancellation.cause in ("shutdown", "lost")
-        released = stopped or isinstance(error, Snooze | Unhandled)
-        rejected = isinstance(error, Reject) or error is job._invalid_follow_up
-        final = rejected or (final and not released)
-        result.errors.append(task_error(type(error), "".join(format_exception(error))))
+        if not _note_discarded(result, job):
+            _note_exception(result, job, error)
         raise
     else:
-        if job.cancellation.cause == "shutdown":  # The task's retry policy no longer applies.
-            final = 0 < job._message.max_attempts <= job.attempt
+        if not _note_discarded(result, job):
+            _note_return(result, job, value)
     finally:
-        # With `complete`, the commit decides, whether the task then returns or raises.
-        if result.status == TaskResultStatus.RUNNING and final:
-            update(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
-        elif result.status == TaskResultStatus.RUNNING:
-            update(result, status=TaskResultStatus.READY)
         signals.task_finished.send_robust(type(backend), task_result=result)
     return value
+
+
+def _note_discarded(result: TaskResult, job: Job[Call]) -> bool:
+    """Reports whether the worker will discard the task's outcome, and if so notes the cause."""
+    if job._lost or job.cancellation.cause is Cause.LOST:
+        error = task_error(ClaimLostError, "the claim is lost: its lease expired or was revoked")
+        final = _ends_with_failure(job)
+    elif timeout := job._timed_out:
+        error = task_error(TimeoutError, timeout.error)
+        final = _ends_with_failure(job, timeout)
+    else:
+        return False
+
+    if result.status == TaskResultStatus.RUNNING:  # Otherwise `complete` has committed.
+        result.errors.append(error)
+    _fail(result, final)
+    return True
+
+
+def _note_exception(result: TaskResult, job: Job[Call], error: BaseException) -> None:
+    result.errors.append(task_error(type(error), "".join(format_exception(error))))
+
+    released = job.cancellation.cause is Cause.SHUTDOWN or isinstance(error, Snooze | Unhandled)
+    rejected = isinstance(error, Reject) or error is job._invalid_follow_up
+    cancelled = job.cancellation.cause is Cause.CANCELLED
+    exhausted = 0 < job.max_attempts <= job.attempt
+    _fail(result, final=rejected or cancelled or (exhausted and not released))
+
+
+def _note_return(result: TaskResult, job: Job[Call], value: object) -> None:
+    if not job._in_transaction:
+        _succeed(result, _as_stored(value))
+    elif job.cancellation.cause:  # The task's retry policy no longer applies.
+        _fail(result, _ends_with_failure(job))
+    else:
+        _fail(result, final=0 < job.max_attempts <= job.attempt)
+
+
+def _ends_with_failure(job: Job[Call], sent: Outcome | None = None) -> bool:
+    """Reports whether no attempt follows a failure, given the settlement that reported it."""
+    dead_lettered = sent is not None and sent.action is Action.DEAD_LETTER
+    cancelled = job.cancellation.cause is Cause.CANCELLED
+    return dead_lettered or cancelled or 0 < job._message.max_attempts <= job.attempt
+
+
+def _fail(result: TaskResult, final: bool) -> None:
+    # With `complete`, the commit decides, whether the task then returns or raises.
+    if result.status != TaskResultStatus.RUNNING:
+        return
+
+    if final:
+        update(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
+    else:
+        update(result, status=TaskResultStatus.READY)
 
 
 def _call(result: TaskResult, job: Job[Call]) -> object:
