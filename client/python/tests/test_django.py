@@ -17,7 +17,7 @@ from queue import SimpleQueue
 
 import pytest
 from asgiref.sync import async_to_sync
-from conftest import SERVER, TESTS, running, serve
+from conftest import SERVER, TESTS, running, serve, wait_for_group
 from django.conf import global_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
@@ -651,7 +651,7 @@ def test_signal_reports_a_lost_claim(task, queue, database, finished):
             time.sleep(0.01)
             result.refresh()
         [message] = queue.list_messages().messages
-        revoke = [SERVER, "messages", "revoke", queue.name, message.id, "--yes"]
+        revoke = [SERVER, "messages", "revoke", queue.name, message.id]
         subprocess.run(revoke, env={"QUEUEBOX_SERVER": database[1]}, check=True)
         lost = finished.get()
         queue.cancel(message.id)
@@ -725,3 +725,145 @@ def test_stored_error_shows_the_line_of_the_task(task, queue, name):
     with working(queue):
         [error] = finish(task(name).enqueue()).errors
     assert re.search(rf"at {name} \(.*tasks.py:\d+\)$", error.traceback)
+
+
+@pytest.fixture
+def signalled(settings, url, queue):
+    """Returns a function that lists the task_finished signals of a result, in any process."""
+    table = f"s{queue.name}"
+    query(url, f"CREATE TABLE {table} (n SERIAL, v TEXT)")
+    settings.update(ROOT_URLCONF="shop.urls", SIGNALS=table)
+
+    def signalled(result):
+        rows = map(json.loads, query(url, f"SELECT v FROM {table} ORDER BY n"))
+        return [(status, errors) for key, status, errors, _ in rows if key == result.id]
+
+    return signalled
+
+
+@contextmanager
+def command(settings, queue, *arguments):
+    """Runs the worker command and stops it. The list that it yields then has its log."""
+    log = []
+    with manage(settings, "queuebox_worker", f"--queue={queue.name}", *arguments) as worker:
+        reader = threading.Thread(target=log.extend, args=[worker.stderr])
+        reader.start()
+        try:
+            yield log
+        finally:
+            worker.terminate()
+            reader.join()
+            print("".join(log))
+        assert worker.wait() == 0
+
+
+@pytest.mark.parametrize("completing", [False, True])
+def test_process_is_killed_at_the_timeout_of_its_task(
+    settings, task, queue, url, table, policies, signalled, completing
+):
+    policies.update({"*": {"max_attempts": 1}, "shop.tasks.hang_in_transaction": {"timeout": 2}})
+    hung = task("hang_in_transaction").enqueue(table, completing)
+    following = task("add").enqueue(1)
+    with command(settings, queue, "--pool=processes"):
+        assert (finish(hung).status, hung.attempts) == ("FAILED", 1)
+        assert finish(following).return_value == 1
+
+    assert query(url, f"SELECT v FROM {table}") == []
+    assert [error.traceback for error in hung.errors] == ["handler timed out after 2 s"]
+    assert signalled(hung) == ([] if completing else [("FAILED", [hung.errors[0].traceback])])
+    assert signalled(following) == [("SUCCESSFUL", [])]
+
+
+@pytest.mark.parametrize(("commit", "status"), [(False, "FAILED"), (True, "SUCCESSFUL")])
+def test_signal_and_result_agree_after_the_timeout_of_a_thread(
+    settings, task, queue, policies, signalled, commit, status
+):
+    policies["shop.tasks.outlive"] = {"max_attempts": 1, "timeout": 3}
+    result = task("outlive").enqueue(commit=commit)
+    with command(settings, queue):
+        while not signalled(result):
+            time.sleep(0.05)
+        assert (finish(result).status, len(result.errors)) == (status, 0 if commit else 1)
+    assert signalled(result) == [(status, [error.traceback for error in result.errors])]
+
+
+def test_crash_repeats_only_its_own_task(settings, task, queue, table, policies, signalled):
+    policies["*"] = {"max_attempts": 1}
+    crashing = task("crash_once").enqueue(table)
+    neighbor = task("wait_for_crash").enqueue(table, settings["SIGNALS"])
+    with command(settings, queue, "--pool=processes", "--concurrency=2"):
+        assert (finish(crashing).status, crashing.attempts) == ("SUCCESSFUL", 2)
+        assert (finish(neighbor).status, neighbor.attempts) == ("SUCCESSFUL", 1)
+
+    crash = ("READY", ["the handler's process exited with status -9"])
+    assert signalled(crashing) == [crash, ("SUCCESSFUL", [])]
+
+
+def test_process_exits_after_its_last_task(settings, task, queue, url, table):
+    results = [task("leave_a_program").enqueue(table) for _ in range(2)]
+    with command(settings, queue, "--pool=processes", "--max-tasks-per-child=2"):
+        [pid] = {finish(result).return_value for result in results}
+        wait_for_group(pid)
+        assert query(url, f"SELECT v FROM {table}") == ["exited"] * 2
+        assert finish(task("leave_a_program").enqueue(table)).return_value != pid
+    assert query(url, f"SELECT v FROM {table}") == ["exited"] * 3
+
+
+def test_task_in_a_process_behaves_as_in_a_thread(settings, task, queue, url, policies, signalled):
+    policies["shop.tasks.succeed_at"] = {"max_attempts": 2}
+    chained, failing = (
+        task("complete_and_enqueue").enqueue(queue.name),
+        task("succeed_at").enqueue(3),
+    )
+    hidden = queue.task("shop.urls.from_the_urlconf").enqueue({})
+    with command(settings, queue, "--pool=processes") as log:
+        assert finish(task("add_async").get_result(finish(chained).return_value)).return_value == 7
+        assert (finish(failing).status, failing.attempts) == ("FAILED", 2)
+        assert hidden.result(60) == "ran"
+
+    assert [status for status, _ in signalled(failing)] == ["READY", "FAILED"]
+    [worker_id] = query(url, f"SELECT DISTINCT v::json ->> 3 FROM {settings['SIGNALS']}")
+    assert f"worker started: id {worker_id}," in "".join(log)
+
+
+def test_process_inherits_the_path_of_the_settings(settings, task, queue, tmp_path):
+    (tmp_path / "elsewhere.py").write_text(f"globals().update({settings!r})")
+    options = (f"--queue={queue.name}", "--settings=elsewhere", f"--pythonpath={tmp_path}")
+    with running(sys.executable, "-m", "django", "queuebox_worker", "--pool=processes", *options):
+        assert finish(task("add").enqueue(1)).return_value == 1
+
+
+NAMED_LOGGERS = {
+    "version": 1,
+    "handlers": {"stderr": {"class": "logging.StreamHandler"}},
+    "loggers": {name: {"handlers": ["stderr"], "level": "INFO"} for name in ("shop", "django")},
+}
+
+
+@pytest.mark.parametrize("config", [{}, NAMED_LOGGERS], ids=["default", "LOGGING"])
+def test_process_logs_each_record_as_often_as_a_thread(settings, task, queue, policies, config):
+    settings["LOGGING"], policies["*"] = config, {"max_attempts": 1}
+    texts = ["warning from shop", "info from shop", "warning from django", "info from django"]
+    texts += ["ERROR handler failed", "state=RUNNING", "state=FAILED"]
+
+    def count(pool):
+        with command(settings, queue, f"--pool={pool}") as log:
+            finish(task("log").enqueue())
+        return {text: "".join(log).count(text) for text in texts}
+
+    expected = count("threads")
+    assert expected["warning from shop"] == expected["ERROR handler failed"] == 1
+    assert count("processes") == expected
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        (["--max-tasks-per-child=1"], "needs --pool=processes"),
+        (["--max-tasks-per-child=0", "--pool=processes"], "must be at least 1"),
+    ],
+)
+def test_command_refuses_an_invalid_task_limit(settings, arguments, text):
+    with manage(settings, "queuebox_worker", *arguments) as worker:
+        assert f"CommandError: --max-tasks-per-child {text}" in worker.stderr.read()
+        assert worker.wait() == 1

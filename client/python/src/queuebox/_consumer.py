@@ -20,7 +20,7 @@ from ._isolation import is_suspect
 from ._job import Job
 from ._logs import FLUSH_TIMEOUT, log_thread
 from ._prefetch import ALLOWANCE_WINDOW, MAX_TURN_WAIT, Prefetch
-from ._processes import ProcessRunner, pickle_handler
+from ._processes import ProcessHooks, ProcessRunner, pickle_handler
 from ._retry_policy import exhaustion
 from ._runners import Assignment, TaskRunner, ThreadRunner
 from ._runtime import log
@@ -56,6 +56,7 @@ class Consumer:
         stopping: asyncio.Event,
         stop_timeout: float,
         on_stuck: Callable[[QueueBoxError], None],
+        process_hooks: ProcessHooks | None,
     ) -> None:
         self.answered = False
         self.error: QueueBoxError | None = None
@@ -96,7 +97,7 @@ class Consumer:
         threads = ThreadRunner(self._report)
         tasks = TaskRunner(self._report, loop) if loop else threads
         max_jobs = self._shared.get("max_jobs", math.inf)
-        self._processes = ProcessRunner(self._report, pickled, max_jobs)
+        self._processes = ProcessRunner(self._report, pickled, max_jobs, process_hooks)
         self._runners = {
             h: self._processes if h.processes else tasks if h.is_async else threads
             for h in self._handlers.values()

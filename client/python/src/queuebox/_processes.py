@@ -12,9 +12,11 @@ import pickle
 import signal
 import sys
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from contextvars import copy_context
+from dataclasses import dataclass
 from functools import partial
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection
@@ -43,6 +45,16 @@ _EXIT_TIMEOUT = 5
 _POLL_INTERVAL = 0.05
 
 
+@dataclass(frozen=True)
+class ProcessHooks:
+    """What a framework's integration adds to the life of a process."""
+
+    set_up: Callable[[], None]
+    """Runs in each new process, before it loads the handlers. It must also set up logging."""
+    on_kill: Callable[[Job[Any], Outcome], None]
+    """Runs on the runner's thread after a timeout or a crash, before the outcome is sent."""
+
+
 def pickle_handler(handlers: list[Handler]) -> bytes:
     try:
         return pickle.dumps({handler.task: handler for handler in handlers})
@@ -55,10 +67,13 @@ def pickle_handler(handlers: list[Handler]) -> bytes:
 
 
 class ProcessRunner(ThreadRunner):
-    def __init__(self, report: Report, pickled: bytes, max_jobs: float) -> None:
+    def __init__(
+        self, report: Report, pickled: bytes, max_jobs: float, hooks: ProcessHooks | None
+    ) -> None:
         super().__init__(report)
         self._pickled = pickled
         self._max_jobs = max_jobs
+        self._hooks = hooks
         self._children: set[_Child] = set()
         self._closed = False
 
@@ -86,7 +101,7 @@ class ProcessRunner(ThreadRunner):
                     self._discard(child)
                     child = None
                 if not child:
-                    child = _Child(self._pickled)
+                    child = _Child(self._pickled, self._hooks.set_up if self._hooks else None)
                     self._children.add(child)
                     child.wait_until_ready()
 
@@ -115,12 +130,16 @@ class ProcessRunner(ThreadRunner):
             return Outcome(Action.RELEASE, delay_ms=1000)
 
         if isinstance(error, TimeoutError):
-            return timed_out(job, handler)
-        exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
-        text = f"the handler's process exited with status {status}" if exited else describe(error)
-        log.error("handler failed for %r: %s", job, text)
-        # A retry policy does not cover a crash, whichever process it ends (K21).
-        return Outcome(Action.RETRY, text, error_type="crash")
+            outcome = timed_out(job, handler)
+        else:
+            outcome = _crashed(job, error, child.process.exitcode)
+
+        if self._hooks:
+            try:
+                copy_context().run(self._hooks.on_kill, job, outcome)
+            except BaseException:
+                log.exception("cannot announce the failure of %r", job)
+        return outcome
 
     def _retire(self, child: "_Child") -> None:
         child.exit()
@@ -133,16 +152,24 @@ class ProcessRunner(ThreadRunner):
         self._children.discard(child)
 
 
+def _crashed(job: Job[Any], error: Exception, status: int | None) -> Outcome:
+    exited = isinstance(error, EOFError | ConnectionError)
+    text = f"the handler's process exited with status {status}" if exited else describe(error)
+    log.error("handler failed for %r: %s", job, text)
+    # A retry policy does not cover a crash, whichever process it ends (K21).
+    return Outcome(Action.RETRY, text, error_type="crash")
+
+
 class _Child:
     """The parent's side of a child process."""
 
-    def __init__(self, pickled: bytes) -> None:
+    def __init__(self, pickled: bytes, set_up: Callable[[], None] | None) -> None:
         self.busy, self.jobs = False, 0
         self._exiting = False
         context = multiprocessing.get_context("spawn")
         self.pipe, remote = context.Pipe()
         self.process = context.Process(
-            target=_serve, args=(remote, pickled, logging.root.level), name=PROCESS_NAME
+            target=_serve, args=(remote, pickled, set_up, logging.root.level), name=PROCESS_NAME
         )
 
         if sys.platform != "win32":
@@ -236,11 +263,16 @@ def _isolate() -> None:
         fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
 
 
-def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
+def _serve(
+    pipe: Connection, pickled: bytes, set_up: Callable[[], None] | None, log_level: int
+) -> None:
     """The main function of a child process."""
     _isolate()
+    if set_up:
+        set_up()
     handlers = pickle.loads(pickled)
-    logging.basicConfig(level=log_level, format=LOG_FORMAT)  # Unless an import has set up logging.
+    if not set_up:
+        logging.basicConfig(level=log_level, format=LOG_FORMAT)  # Unless an import has done so.
 
     assignments: SimpleQueue[Assignment | None] = SimpleQueue()
     requests: SimpleQueue[Future[Any]] = SimpleQueue()

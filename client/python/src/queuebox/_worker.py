@@ -25,7 +25,7 @@ from ._errors import QueueBoxError, invalid, unusable
 from ._handler import Handler, Middleware
 from ._job import Job
 from ._logs import FLUSH_TIMEOUT, log_thread
-from ._processes import PROCESS_NAME
+from ._processes import PROCESS_NAME, ProcessHooks
 from ._retry_policy import RetryPolicy
 from ._runners import HandlerLoop, current_worker
 from ._runtime import log, start_thread
@@ -88,6 +88,7 @@ class BaseWorker:
         self._failure: QueueBoxError | None = None
         self._consumers: list[Consumer] = []
         self._owns_process = False
+        self._process_hooks: ProcessHooks | None = None
 
     def status(self) -> WorkerStatus:
         """Returns the state without blocking. Fail a liveness probe only on STUCK and FAILED."""
@@ -205,7 +206,7 @@ class BaseWorker:
 
         stopping = asyncio.Event()
         consumers = [
-            Consumer(r, loop, stopping, self._stop_timeout, self._on_stuck)
+            Consumer(r, loop, stopping, self._stop_timeout, self._on_stuck, self._process_hooks)
             for r in self._registrations.values()
         ]
         self._consumers, self._failure, self._stopping = consumers, None, stopping

@@ -1,6 +1,12 @@
 import asyncio
+import atexit
+import logging
+import os
+import signal
 import smtplib
+import subprocess
 import threading
+import time
 from contextlib import ExitStack
 from functools import wraps
 from importlib import import_module
@@ -152,6 +158,53 @@ def outlive(context, commit=False, fail=False):
     if fail:
         context.job.cancellation.check()
     return "late"
+
+
+@task(takes_context=True)
+def hang_in_transaction(context, table, completing=False):
+    with transaction.atomic():
+        if completing:
+            complete(context)
+        sql(f"INSERT INTO {table} VALUES ('uncommitted')")
+        threading.Event().wait()
+
+
+@task(takes_context=True)
+def crash_once(context, table):
+    """Crashes while `wait_for_crash` runs."""
+    if context.attempt == 1:
+        while not sql(f"SELECT count(*) FROM {table}"):
+            time.sleep(0.01)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+@task
+def wait_for_crash(table, signals):
+    sql(f"INSERT INTO {table} VALUES ('started')")
+    while not sql(f"SELECT count(*) FROM {signals}"):
+        time.sleep(0.01)
+
+
+@task
+def leave_a_program(table):
+    atexit.register(sql, f"INSERT INTO {table} VALUES ('exited')")
+    subprocess.Popen(["sleep", "600"])
+    return os.getpid()
+
+
+@task
+def log():
+    for name in (__name__, "django"):
+        logging.getLogger(name).warning("warning from %s", name)
+        logging.getLogger(name).info("info from %s", name)
+    raise KeyError
+
+
+@task(takes_context=True)
+def complete_and_enqueue(context, queue):
+    context.job.save_checkpoint(1)
+    with transaction.atomic():
+        complete(context, add_async.using(queue_name=queue).enqueue(7).id)
 
 
 @task(backend="immediate")

@@ -4,8 +4,10 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from inspect import iscoroutinefunction, signature, unwrap
+from time import monotonic
 from traceback import format_exception, walk_tb
 from typing import Any
 
@@ -24,7 +26,15 @@ from .._transactions import _AUTOCOMMIT, _SAVEPOINT
 from .._values import ANY_TASK
 from ._backend import RETURN_VALUES, Call, Dropped, QueueBoxBackend, known_tasks, task_error, update
 from ._commits import is_manual
-from ._tasks_api import Task, TaskContext, TaskResult, TaskResultStatus, normalize_json, signals
+from ._tasks_api import (
+    Task,
+    TaskContext,
+    TaskResult,
+    TaskResultStatus,
+    normalize_json,
+    signals,
+    task_backends,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,9 +98,9 @@ def create_worker(
 
     worker = Worker(backend.client, middleware=[_fresh_connections], stop_timeout=stop_timeout)
     for queue in queues:
-        for name, task in known_tasks().items():
+        for name in known_tasks():
             # With using(queue_name=...), any task can be in any queue.
-            handler = partial(_run, backend, task.using(queue_name=queue, backend=backend.alias))
+            handler = _TaskHandler(backend.alias, queue, name, backend.client._core.worker_id)
             own = {"retry": backend._policy(name), "timeout": backend._timeout(name, timeout)}
             worker.handler(backend._queue(queue, name), **own, **options)(handler)
     return worker
@@ -119,11 +129,45 @@ def _clean_connections() -> None:
     close_old_connections()
 
 
-def _run(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> object:
-    return run_attempt(backend, start_attempt(backend, task, job), job)
+class _TaskHandler:
+    """Runs one task of one queue. Only its names are pickled for a process."""
+
+    def __init__(self, alias: str, queue: str, name: str, worker_id: str) -> None:
+        self._names = (alias, queue, name, worker_id)
+        self._backend = task_backends[alias]
+        self._task = known_tasks()[name].using(queue_name=queue, backend=alias)
+        self._worker_id = worker_id
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), self._names
+
+    def __call__(self, job: Job[Call]) -> object:
+        result = start_attempt(self._backend, self._task, job, self._worker_id)
+        return run_attempt(self._backend, result, job)
 
 
-def start_attempt(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> TaskResult:
+def announce_kill(backend: QueueBoxBackend, job: Job[Call], outcome: Outcome) -> None:
+    """Sends task_finished for an attempt whose process has timed out or crashed."""
+    assert job._lease
+    claim, _ = job._lease
+    if claim.detached:  # Only the database knows whether `complete` has committed.
+        return
+
+    task = known_tasks()[job.task].using(queue_name=job.queue, backend=backend.alias)
+    result = start_attempt(backend, task, job, backend.client._core.worker_id)
+    started = result.started_at - timedelta(seconds=monotonic() - claim.assigned_at)
+    update(result, started_at=started, last_attempted_at=started)
+
+    kind = TimeoutError if outcome.error_type == "timeout" else ChildProcessError
+    result.errors.append(task_error(kind, outcome.error))
+    _fail(result, _ends_with_failure(job, outcome))
+    with _fresh_connections(job):
+        signals.task_finished.send_robust(type(backend), task_result=result)
+
+
+def start_attempt(
+    backend: QueueBoxBackend, task: Task, job: Job[Call], worker_id: str
+) -> TaskResult:
     """Returns the result that describes the job while it runs."""
     if job.priority != task.priority and abs(job.priority) <= 100:
         task = task.using(priority=job.priority)
@@ -133,7 +177,7 @@ def start_attempt(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> TaskR
     now = timezone.now()
     update(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
     # Django counts attempts by this list, but the server does not return the earlier workers.
-    result.worker_ids.extend([""] * (job.attempt - 1) + [backend.client._core.worker_id])
+    result.worker_ids.extend([""] * (job.attempt - 1) + [worker_id])
     return result
 
 

@@ -45,7 +45,7 @@ def run_task(result: TaskResult) -> TaskResult:
     backend = task_backends[result.backend]
 
     def handle(job: Job[Call]) -> object:
-        attempt = start_attempt(backend, result.task, job)
+        attempt = start_attempt(backend, result.task, job, backend.client._core.worker_id)
         attempt.errors.extend(result.errors)
         try:
             return run_attempt(backend, attempt, job, _running_commit_hooks)

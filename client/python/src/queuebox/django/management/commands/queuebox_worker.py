@@ -1,4 +1,3 @@
-import logging
 from argparse import ArgumentParser
 from typing import Any
 
@@ -8,6 +7,7 @@ from django.db import connections
 
 from queuebox import QueueBoxError
 from queuebox.django._backend import QueueBoxBackend, known_tasks
+from queuebox.django._processes import process_hooks, show_worker_log
 from queuebox.django._tasks_api import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 from queuebox.django._worker import create_worker
 
@@ -19,7 +19,10 @@ class Command(BaseCommand):
         add = parser.add_argument
         add("--backend", default=DEFAULT_TASK_BACKEND_ALIAS, help="the alias in TASKS")
         add("--queue", action="append", help="a queue to serve; repeatable (default: all QUEUES)")
-        add("--concurrency", type=int, default=1, help="threads for each queue (default: 1)")
+        pools = ("threads", "processes")
+        add("--pool", choices=pools, default="threads", help="what runs tasks (default: threads)")
+        add("--concurrency", type=int, default=1, help="each queue's pool size (default: 1)")
+        add("--max-tasks-per-child", type=int, metavar="N", help="replace a process after N tasks")
         add("--prefetch", type=int, default=0, help="quick tasks to claim ahead (default: 0)")
         add("--timeout", type=float, default=1800, help="seconds for an attempt (default: 1800)")
         add("--stop-timeout", type=float, default=30, help="seconds for a shutdown (default: 30)")
@@ -41,17 +44,22 @@ class Command(BaseCommand):
         if not known_tasks():
             raise CommandError("found no @task; define one in the tasks.py of an installed app")
 
-        log = logging.getLogger("queuebox")
-        if not log.hasHandlers():  # Django's default configuration covers only its own loggers.
-            log.addHandler(handler := logging.StreamHandler())
-            handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
-            log.setLevel(logging.INFO if options["verbosity"] else logging.WARNING)
+        processes = options["pool"] == "processes"
+        max_jobs = options["max_tasks_per_child"]
+        if max_jobs is not None and not processes:
+            raise CommandError("--max-tasks-per-child needs --pool=processes")
+        if max_jobs is not None and max_jobs < 1:
+            raise CommandError(f"--max-tasks-per-child must be at least 1, not {max_jobs}")
 
+        show_worker_log(options["verbosity"])
         connections.close_all()  # This thread makes no more queries.
         names = ("concurrency", "prefetch", "timeout", "stop_timeout")
         limits = {name: options[name] for name in names}
         try:
-            worker = create_worker(backend, sorted(queues), **limits)
+            worker = create_worker(
+                backend, sorted(queues), processes=processes, max_jobs=max_jobs, **limits
+            )
+            worker._process_hooks = process_hooks(backend, options["verbosity"])
             worker._exit_if_stuck()
             worker.run()
         except (QueueBoxError, ImproperlyConfigured) as error:
