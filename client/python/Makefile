@@ -30,14 +30,14 @@ check: .venv/newest/installed stubs
 test: test-newest test-oldest $(DJANGO)
 
 test-newest test-oldest: test-%: .venv/%/installed
-	.venv/$*/bin/pytest --ignore=tests/test_django.py
+	.venv/$*/bin/pytest --ignore-glob='tests/test_django*.py'
 
 # TestDriverTransaction in test/sdk runs this target with a new database.
 test-driver: .venv/newest/installed
 	$(NEWEST)/pytest tests/driver_transaction.py
 
 $(DJANGO): %: .venv/%/installed
-	.venv/$@/bin/pytest tests/test_django.py tests/test_transactions.py -k django
+	.venv/$@/bin/pytest tests/test_django*.py tests/test_transactions.py -k django
 
 generate: .venv/newest/installed stubs
 	rm -f src/queuebox/v1/*_pb2*

@@ -431,6 +431,13 @@ def test_testing_backend_accepts_a_schedule(task):
     backend.client.queue("q").delete_schedule("absent")
 
 
+def test_call_that_needs_a_server_says_that_this_is_a_test(task, under_test):
+    queue = task("add").get_backend().client.queue("q")
+    for call in (queue.stats, partial(queue.enqueue, 1), partial(queue.result, "id")):
+        with pytest.raises(QueueBoxError, match="has no server in a test"):
+            call()
+
+
 def test_threads_share_a_client(task):
     clients = [task_backends["default"].client]
     thread = threading.Thread(target=lambda: clients.append(task_backends["default"].client))
@@ -587,7 +594,7 @@ def policies(settings, task, queue):
 
 
 def test_documented_retry_policies(settings, task, queue, policies):
-    exec(documented('TASKS["default"]').replace("ship", "succeed_at"), dict(settings))
+    exec(documented('TASKS["default"]["OPTIONS"]').replace("ship", "succeed_at"), dict(settings))
     with override_settings(TASKS=settings["TASKS"]):
         named, other = task("succeed_at").enqueue(4), task("add").enqueue(1, "2")
     with manage(settings, "queuebox_worker", f"--queue={queue.name}") as worker:

@@ -207,6 +207,17 @@ def complete_and_enqueue(context, queue):
         complete(context, add_async.using(queue_name=queue).enqueue(7).id)
 
 
+@task(takes_context=True)
+def follow(context):
+    """Runs the test's function."""
+    return follow.func.script(context)
+
+
+@task(takes_context=True)
+async def follow_async(context):
+    return await follow.func.script(context)
+
+
 @task(backend="immediate")
 def from_another_backend():
     return "ran"

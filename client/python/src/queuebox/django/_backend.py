@@ -33,6 +33,7 @@ from .. import (
     RetryPolicy,
 )
 from .._arguments import new_key, seconds
+from .._errors import unusable
 from .._offline import accepting_setup
 from .._values import ANY_TASK
 from ._commits import AfterCommits, in_atomic, in_manual_transaction, is_manual
@@ -166,7 +167,7 @@ class QueueBoxBackend(BaseTaskBackend):
         with _clients_lock:
             client = next((c for known, c in _clients if known == options), None)
             if not client:
-                client = _test_client() if options is _TEST_CLIENT else Client(**options)
+                client = offline_client() if options is _TEST_CLIENT else Client(**options)
                 _clients.append((options, client))
             return client
 
@@ -177,21 +178,10 @@ class QueueBoxBackend(BaseTaskBackend):
             _tasks[task.module_path] = task
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
-        self.validate_task(task)
-        # Django limits an ID to 63 characters.
-        result_id = f"{new_key('')}-{_digest(task.queue_name, task.module_path)}"
-        result = self._result(task, result_id, _enqueued(result_id), Call(args, kwargs))
-
+        result, options = self._prepare(task, args, kwargs)
         queue = self._queue(task.queue_name, task.module_path)
         call = Call(result.args, result.kwargs)
-        run_after = task.run_after
-        if run_after and is_naive(run_after):
-            run_after = make_aware(run_after, get_default_timezone())
-        options = EnqueueOptions(
-            idempotency_key=result.id, priority=int(task.priority), available_time=run_after
-        )
-
-        shared = _shared_connection(self.database) if self.database else None
+        shared = self._shared_connection()
         testing = self.testing
 
         def store() -> None:
@@ -266,6 +256,27 @@ class QueueBoxBackend(BaseTaskBackend):
             update(result, _return_value=Dropped(text))
         return result
 
+    def _prepare(self, task: Task, args: Any, kwargs: Any) -> tuple[TaskResult, EnqueueOptions]:
+        """Returns the result of a new call, and the options of its message."""
+        self.validate_task(task)
+        # Django limits an ID to 63 characters.
+        result_id = f"{new_key('')}-{_digest(task.queue_name, task.module_path)}"
+        result = self._result(task, result_id, _enqueued(result_id), Call(args, kwargs))
+
+        run_after = task.run_after
+        if run_after and is_naive(run_after):
+            run_after = make_aware(run_after, get_default_timezone())
+        return result, EnqueueOptions(
+            idempotency_key=result.id, priority=int(task.priority), available_time=run_after
+        )
+
+    def _shared_connection(self) -> Any:
+        """Returns the connection, if any. Like a query, it fails on an event loop, in tests too."""
+        if not self.database:
+            return None
+        text = "An enqueue uses the shared database, so async code must await aenqueue() instead."
+        return async_unsafe(text)(connections.__getitem__)(self.database)
+
     def _queue(self, name: str, task: str) -> Queue[Call, Any]:
         declared = None if self.testing else self._settings.get(name)
         return self.client.queue(name, settings=declared).task(task, _CALLS, RETURN_VALUES)
@@ -315,10 +326,19 @@ def _task_options(where: str, tasks: object) -> tuple[dict[str, RetryPolicy], di
     return policies, timeouts
 
 
-def _test_client() -> Client:
+def offline_client() -> Client:
+    """Returns a client that accepts declarations and schedules, and refuses other calls."""
+
+    async def send(*_: object, **__: object) -> None:
+        raise unusable(
+            "the task backend has no server in a test, or as EagerBackend; capture enqueues with "
+            'queuebox.testing.record_enqueues, or use QueueBoxBackend with "testing": False'
+        )
+
     client = Client(**_TEST_CLIENT)
     transport = client._core.transport
     transport.call = accepting_setup(transport.call)  # type: ignore[method-assign]
+    transport.send = send  # type: ignore[method-assign]
     return client
 
 
@@ -362,12 +382,6 @@ def _discover() -> None:
 def _digest(queue: str, task: str) -> str:
     """Identifies a queue and task in a result's ID, because the server returns neither."""
     return sha256(f"{queue}\0{task}".encode()).hexdigest()[:16]
-
-
-def _shared_connection(alias: str) -> Any:
-    """Returns the connection. Like a query, it fails on an event loop, and does so in tests too."""
-    refusal = "An enqueue uses the shared database, so async code must await aenqueue() instead."
-    return async_unsafe(refusal)(connections.__getitem__)(alias)
 
 
 def _other_transactions() -> list[Any]:

@@ -51,3 +51,16 @@ def in_manual_transaction(connection: Any) -> bool:
     if connection.vendor == "postgresql":
         return bool(driver.info.transaction_status != 0)  # 0 is PQTRANS_IDLE.
     return bool(getattr(driver, "in_transaction", True))
+
+
+def in_broken_transaction(connection: Any) -> bool:
+    """Reports whether an error has left an atomic block unable to commit."""
+    if not connection.in_atomic_block:
+        return False
+    if connection.needs_rollback:
+        return True
+
+    # PostgreSQL also aborts it after a failed query, which Django does not notice.
+    if connection.vendor == "postgresql":
+        return bool(connection.connection.info.transaction_status == 3)  # 3 is PQTRANS_INERROR.
+    return False

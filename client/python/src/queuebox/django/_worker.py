@@ -49,7 +49,7 @@ def complete(context: TaskContext, result: object = None) -> None:
 
     Call it first in the outermost block. `result` replaces the task's return value. If another
     worker has taken the task, it raises ClaimLostError and the transaction cannot commit. It does
-    nothing under another backend, such as the ImmediateBackend of a test.
+    nothing under another backend, such as Django's ImmediateBackend.
     """
     if isinstance(context, JobContext):
         backend = context.task_result.task.get_backend()

@@ -33,6 +33,13 @@ class Command(BaseCommand):
         if not isinstance(backend, QueueBoxBackend):
             raise CommandError(f"TASKS[{alias!r}] must use queuebox.django.QueueBoxBackend")
         if backend.testing:
+            from queuebox.django.testing import EagerBackend  # It imports Django's test tools.
+
+            if isinstance(backend, EagerBackend):
+                raise CommandError(
+                    f"TASKS[{alias!r}] uses EagerBackend, which runs tasks without a worker; "
+                    "use queuebox.django.QueueBoxBackend"
+                )
             raise CommandError(
                 f"TASKS[{alias!r}] only records tasks; use queuebox.django.testing.run_task, "
                 'or set its option "testing" to False'
