@@ -156,12 +156,15 @@ final class Delivery implements Runnable {
   private void settle(Settlement settlement) {
     // The message keeps its place, and so blocks a handler if every stop interrupts it (K7).
     boolean keepsPlace = settlement instanceof Settlement.Release release && release.delayMs() == 0;
-    if (keepsPlace && startTime != Long.MAX_VALUE && lease.held()) {
+    boolean interrupted = keepsPlace && startTime != Long.MAX_VALUE && lease.held();
+    var sent = lease.settleOrLog(settlement);
+
+    // A slow logger must not delay the release, and the process must not exit before the warning.
+    if (interrupted) {
       long ranMs = Threads.now() - startTime;
       log.warn("releasing {}: interrupted by shutdown after {} ms", lease, ranMs);
     }
-
-    lease.settleOrLog(settlement).whenComplete((outcome, error) -> settled.complete(null));
+    sent.whenComplete((outcome, error) -> settled.complete(null));
   }
 
   private void logFailure(Route.Result result) {
