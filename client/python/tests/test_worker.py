@@ -128,6 +128,24 @@ def test_handler_stops_its_worker(client, queue, kind):
     assert sent.result(timeout=0) is None
 
 
+def test_stop_names_a_job_that_waits_in_its_middleware(client, queue, caplog):
+    entered, finish = threading.Event(), threading.Event()
+
+    @contextmanager
+    def lock(job):
+        entered.set()
+        finish.wait()
+        yield
+
+    sent, worker = queue.enqueue(1), Worker(client, middleware=[lock], stop_timeout=1)
+    worker.handler(queue)(lambda job: None)
+    with worker:
+        assert entered.wait(60)
+    finish.set()
+
+    assert re.search(f"{sent.id}.*interrupted by shutdown", caplog.text)
+
+
 def test_stop_before_the_task_of_run_begins(client, queue):
     async def main():
         run = asyncio.create_task(worker.run())

@@ -33,9 +33,9 @@ class Claim:
         self.deadline = sent + remaining
         self.start_by = self.deadline - self.lease / 5
         self.confirm_by = received + self.lease
-        # When a worker passed the message to a runner.
-        self.assigned_at = received
-        # The only field that a handler's thread writes.
+        # The only fields that a handler's thread writes: when the middleware began, and whether the
+        # handler itself has started.
+        self.began_at: float | None = None
         self.started = False
         self.changed = asyncio.Event()
 

@@ -319,7 +319,6 @@ class Consumer:
 
             self._core.running.add((claim.queue, claim.id))
             self._running[job] = claim
-            claim.assigned_at = monotonic()
             self._start_timer(handler, job)
             batches.setdefault(self._runners[handler], []).append((handler, job))
 
@@ -377,9 +376,8 @@ class Consumer:
             claim.state = "lost"
 
         # The message keeps its place, and so blocks a handler if every stop interrupts it (K7).
-        interrupted = claim.started and outcome.keeps_place
-        if interrupted and claim.state == "held":
-            ran = monotonic() - claim.assigned_at
+        if claim.began_at is not None and outcome.keeps_place and claim.state == "held":
+            ran = monotonic() - claim.began_at
             log.warning("releasing %s: interrupted by shutdown after %.1f s", claim, ran)
         self._settle(claim, outcome)
 

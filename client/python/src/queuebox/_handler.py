@@ -13,6 +13,7 @@ from contextlib import (
     ExitStack,
 )
 from dataclasses import replace
+from time import monotonic
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
@@ -203,6 +204,10 @@ def _prepare(job: Job[Any], policy: RetryPolicy) -> None:
         # The decoder's text is not logged, because it can quote the payload.
         log.error("cannot decode %r; see its last error", job)
         raise _Undecodable(error) from None
+
+    if job._lease:
+        claim, _ = job._lease
+        claim.began_at = monotonic()
 
 
 # Iterating over another kind of collection, such as an ORM's query, could run a statement.

@@ -25,6 +25,7 @@ from queue import SimpleQueue
 from time import monotonic, sleep
 from typing import Any, cast
 
+from ._cancellation import Cause
 from ._claim import Claim, Outcome
 from ._enums import Action
 from ._errors import describe, invalid, unusable
@@ -213,6 +214,8 @@ class _Child:
         assert job._lease
         (claim, confirm), cause, timeout = job._lease, job.cancellation.cause, handler.timeout
         span, claim.started = job._span and picklable_span(job._span), monotonic() < claim.start_by
+        if cause is not Cause.SHUTDOWN:  # The process would not begin the job.
+            claim.began_at = monotonic()
         self.pipe.send(("job", (handler.task, job._message, span, cause, claim.start_by)))
         self.jobs += 1
         self.busy, deadline = True, monotonic() + timeout

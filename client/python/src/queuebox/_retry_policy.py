@@ -27,7 +27,7 @@ class RetryPolicy:
     The worker applies it when the handler raises an exception, times out or does not commit after
     `Job.complete_in`. It does not apply to Snooze, Reject, an undecodable payload or a crash, even
     of a handler's own process, nor once a cancellation or a shutdown has signalled the handler,
-    nor if asyncio cancels the handler's own task, as it does at the end of a program.
+    nor to the CancelledError of the handler's own task, which asyncio cancels as a program ends.
 
     Durations are seconds or timedelta values, of at most 10 years. An invalid value raises
     QueueBoxError.

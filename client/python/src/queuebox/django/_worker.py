@@ -155,8 +155,9 @@ def announce_kill(backend: QueueBoxBackend, job: Job[Call], outcome: Outcome) ->
 
     task = known_tasks()[job.task].using(queue_name=job.queue, backend=backend.alias)
     result = start_attempt(backend, task, job, backend.client._core.worker_id)
-    started = result.started_at - timedelta(seconds=monotonic() - claim.assigned_at)
-    update(result, started_at=started, last_attempted_at=started)
+    if claim.began_at is not None:
+        started = result.started_at - timedelta(seconds=monotonic() - claim.began_at)
+        update(result, started_at=started, last_attempted_at=started)
 
     kind = TimeoutError if outcome.error_type == "timeout" else ChildProcessError
     result.errors.append(task_error(kind, outcome.error))
