@@ -52,6 +52,8 @@ def handle(job):
         case "hang at exit":
             atexit.register(time.sleep, 600)
             atexit.register(print, "exiting", flush=True)
+        case "save":
+            job.save_checkpoint(1)
         case "log":
             logging.getLogger("app").info("from the handler")
         case "wait":

@@ -37,6 +37,13 @@ def test_timeout_kills_the_process_and_frees_its_slot(client, queue):
             assert set(multiprocessing.active_children()) <= before
 
 
+def test_job_without_a_timeout_saves_a_checkpoint(client, queue):
+    worker = Worker(client)
+    worker.handler(queue, timeout=None, processes=True)(app.handle)
+    with worker:
+        assert queue.enqueue("save", max_attempts=1).result() != os.getpid()
+
+
 def test_follow_up_and_transaction(client, queue):
     worker = Worker(client)
     worker.handler(queue, processes=True)(app.handle)

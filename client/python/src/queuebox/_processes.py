@@ -233,7 +233,7 @@ class _Child:
                 work: Future[Any]
                 if kind == "save":
                     work = job._save(value)
-                    if not wait([work], deadline - monotonic()).done:
+                    if not wait([work], min(deadline - monotonic(), threading.TIMEOUT_MAX)).done:
                         work.cancel()
                         break
                 else:
