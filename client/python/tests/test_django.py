@@ -651,6 +651,23 @@ def test_signal_reports_a_timeout(task, queue, finished, fail):
     assert [error.exception_class for error in first.errors + last.errors] == [TimeoutError] * 2
 
 
+def test_signal_reports_a_task_that_outlives_the_stop(task, queue, finished, monkeypatch):
+    started, stopped = threading.Event(), threading.Event()
+
+    def outlive(context):
+        started.set()
+        stopped.wait()
+
+    monkeypatch.setattr(task("follow").func, "script", outlive, raising=False)
+    with working(queue, stop_timeout=1):
+        task("follow").enqueue()
+        assert started.wait(60)
+    stopped.set()
+
+    result = finished.get()
+    assert (result.status, result.errors[0].exception_class) == ("READY", ClaimLostError)
+
+
 def test_signal_reports_a_lost_claim(task, queue, database, finished):
     with working(queue):
         result = task("outlive").enqueue()

@@ -195,6 +195,7 @@ class Consumer:
         for runner in set(self._runners.values()):
             runner.close()
         for job in list(self._deadlines):
+            job._released = True
             self._decide(job, Outcome(Action.RELEASE))
         self._changed.set()
 

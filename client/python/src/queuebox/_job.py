@@ -45,6 +45,8 @@ class Job(Generic[T]):
     _lease: tuple[Claim, Callable[[], Future[float]]] | None = None
     # What the worker has sent in place of the handler's outcome, after a timeout.
     _timed_out: Outcome | None = None
+    # Whether a stop has released the message without waiting for the handler's outcome.
+    _released = False
 
     def __init__(
         self,

@@ -215,6 +215,9 @@ def _note_discarded(result: TaskResult, job: Job[Call]) -> bool:
     elif timeout := job._timed_out:
         error = task_error(TimeoutError, timeout.error)
         final = _ends_with_failure(job, timeout)
+    elif job._released:
+        error = task_error(ClaimLostError, "the worker has stopped, and has released the task")
+        final = job.cancellation.cause is Cause.CANCELLED
     else:
         return False
 
