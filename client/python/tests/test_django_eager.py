@@ -1,6 +1,7 @@
 """EagerBackend and run_task, on PostgreSQL and without a server."""
 
 import importlib
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, nullcontext, suppress
@@ -252,6 +253,31 @@ def test_task_runs_the_task_that_it_enqueues(tasks, as_task):
         return tasks.add.using(run_after=tomorrow()).enqueue(1, 2).return_value
 
     assert outer.enqueue().return_value == 3
+
+
+def test_nested_error_does_not_repeat_the_calling_task(configure, tasks, as_task):
+    configure(propagate=True)
+    runs = []
+
+    @as_task
+    def outer(context):
+        runs.append(context.attempt)
+        tasks.succeed_at.enqueue(21)
+
+    with pytest.raises(KeyError, match="too early"):
+        outer.enqueue()
+    assert runs == [1]
+
+
+def test_chain_that_exhausts_the_stack_raises(as_task, request):
+    @as_task
+    def chain(context):
+        chain.enqueue()
+
+    request.addfinalizer(partial(sys.setrecursionlimit, sys.getrecursionlimit()))
+    sys.setrecursionlimit(250)  # Each level formats a traceback, which is slow.
+    with pytest.raises(RecursionError):
+        chain.enqueue()
 
 
 def test_task_that_enqueues_itself_with_a_delay_ends(as_task):

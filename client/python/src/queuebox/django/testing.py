@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar, copy_context
 from copy import copy
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 from unittest.mock import patch
@@ -36,12 +37,21 @@ _DEFAULT_MAX_ATTEMPTS = 20
 
 # The number and the checkpoint of each unfinished task's next attempt, by ID.
 _next_attempts: dict[str, tuple[int, object]] = {}
-# The module paths of the eager tasks that are running, each called by the one before.
-_running: ContextVar[tuple[str, ...]] = ContextVar("running", default=())
-# An attempt patches its client, so each thread has its own. An async task runs on another thread
-# than its attempt, and finds that attempt's client in the context.
+# An attempt patches its client, so each thread has its own.
 _thread = threading.local()
-_attempt_client: ContextVar[Client | None] = ContextVar("attempt_client", default=None)
+
+
+@dataclass
+class _EagerRun:
+    module_path: str
+    # An async task runs on another thread than its attempt, but needs the same client.
+    client: Client
+    # What the latest of the task's own enqueues has raised.
+    nested_error: BaseException | None = None
+
+
+# The eager tasks that are running, each enqueued by the one before.
+_runs: ContextVar[tuple[_EagerRun, ...]] = ContextVar("runs", default=())
 
 
 @contextmanager
@@ -85,9 +95,10 @@ class EagerBackend(QueueBoxBackend):
     is running. A task's on_commit hooks run when it ends. Its follow-ups, its progress and its
     enqueues through `client` are dropped.
 
-    The enqueue raises a task's KeyboardInterrupt or SystemExit, an error that has broken the
-    caller's transaction, and TypeError if the function does not accept the arguments. If the
-    option "propagate" is True, it also raises the last error of a task that has FAILED.
+    The enqueue raises a task's KeyboardInterrupt, SystemExit or RecursionError, an error that has
+    broken the caller's transaction, and TypeError if the function does not accept the arguments. If
+    the option "propagate" is True, it also raises the last error of a task that has FAILED. Such an
+    error from a nested enqueue passes through the calling task, which is not repeated.
     """
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
@@ -100,7 +111,8 @@ class EagerBackend(QueueBoxBackend):
     @property
     def client(self) -> Client:
         """This thread's client, which cannot reach a server."""
-        return _attempt_client.get() or _thread_client()
+        runs = _runs.get()
+        return runs[-1].client if runs else _thread_client()
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         result, options = self._prepare(task, args, kwargs)
@@ -114,19 +126,29 @@ class EagerBackend(QueueBoxBackend):
         signals.task_enqueued.send(type(self), task_result=result)
 
         # A task that schedules its own next run would never end.
-        if not (task.run_after and task.module_path in _running.get()):
+        callers = _runs.get()
+        if task.run_after and any(run.module_path == task.module_path for run in callers):
+            return result
+
+        try:
             copy_context().run(self._run, result)
+        except BaseException as error:
+            if callers:
+                callers[-1].nested_error = error
+            raise
         return result
 
     def _run(self, result: TaskResult) -> None:
         task = result.task
-        _running.set((*_running.get(), task.module_path))
-        _attempt_client.set(_thread_client())
+        current = _EagerRun(task.module_path, _thread_client())
+        _runs.set((*_runs.get(), current))
         policy = self._policy(task.module_path) or RetryPolicy()
         limit = _queue_limit(self, task) or policy.max_attempts or _DEFAULT_MAX_ATTEMPTS
 
         for _ in range(limit):
             run, error = _run_once(self, result, limit)
+            if error and error is current.nested_error:
+                raise error  # Retries at each level of nested tasks would multiply.
             _raise_if_fatal(error)
             if run.outcome is not Action.RETRY or result.is_finished:
                 break
@@ -144,7 +166,7 @@ def _thread_client() -> Client:
 
 def _raise_if_fatal(error: BaseException | None) -> None:
     """Raises what the caller of an eager task must see, and another attempt cannot repair."""
-    if isinstance(error, KeyboardInterrupt | SystemExit):
+    if isinstance(error, KeyboardInterrupt | SystemExit | RecursionError):
         raise error
     if isinstance(error, Unhandled):
         raise TypeError(str(error))
