@@ -90,7 +90,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {end: oldest, go: "1.24", python: "3.10", node: "20.4", java: "17"}
+          - {end: oldest, go: "1.26", python: "3.10", node: "20.4", java: "17"}
           - {end: newest, go: stable, python: "3.15", node: latest, java: "25"}
     env:
       QUEUEBOX_TEST_SERVER_BIN: ${{ github.workspace }}/bin/queuebox-server

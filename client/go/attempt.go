@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
@@ -223,7 +222,7 @@ func (r *run) complete(ctx context.Context, h *Handle) (Settled, error) {
 // blamesResult reports whether a completion that failed with err may succeed without its result.
 func blamesResult(h *Handle, err error) bool {
 	result, _ := h.output()
-	e, ok := compat.AsType[*Error](err)
+	e, ok := errors.AsType[*Error](err)
 	if !ok || len(result) == 0 || strings.HasPrefix(e.Field(), "follow_ups[") {
 		return false
 	}

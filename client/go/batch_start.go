@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"maps"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -80,7 +80,7 @@ func (c *Client) StartBatch(ctx context.Context, queue string, members []Member,
 	}
 
 	results, err := c.sendBatch(ctx, queue, requests, &callback)
-	if e, ok := compat.AsType[*Error](err); ok {
+	if e, ok := errors.AsType[*Error](err); ok {
 		e.MaybeApplied = e.MaybeApplied || len(results) > 0
 		metadata := map[string]string{"batch_key": key}
 		maps.Copy(metadata, e.Metadata)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -70,7 +69,7 @@ func (h *Handle) SaveCheckpoint(ctx context.Context, value any, progress string)
 
 	req := &queueboxv1.RenewRequest{Checkpoint: data}
 	if progress != "" {
-		req.Progress = compat.New(errtext.Clean(progress, maxProgressBytes))
+		req.Progress = new(errtext.Clean(progress, maxProgressBytes))
 	}
 	return h.save(ctx, op, req)
 }
@@ -83,7 +82,7 @@ func (h *Handle) ClearCheckpoint(ctx context.Context) error {
 // ReportProgress stores a text that [Queue.State] and the console show. It is truncated to 256
 // bytes, and an empty text clears it. See [Handle.SaveCheckpoint] for errors.
 func (h *Handle) ReportProgress(ctx context.Context, text string) error {
-	return h.save(ctx, "report progress", &queueboxv1.RenewRequest{Progress: compat.New(errtext.Clean(text, maxProgressBytes))})
+	return h.save(ctx, "report progress", &queueboxv1.RenewRequest{Progress: new(errtext.Clean(text, maxProgressBytes))})
 }
 
 // save sends req until it succeeds or the claim ends. The regular renewals continue meanwhile.

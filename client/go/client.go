@@ -15,7 +15,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/isolation"
 	"github.com/queuebox/queuebox/client/go/internal/private"
 	"github.com/queuebox/queuebox/client/go/internal/throttle"
@@ -181,7 +180,7 @@ func (c *Client) start(f func()) bool {
 	if c.closed {
 		return false
 	}
-	compat.Go(&c.tasks, f)
+	c.tasks.Go(f)
 	return true
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -13,8 +14,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/credentials"
-
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // StaticToken returns a source that always returns token, without surrounding white space.
@@ -176,6 +175,6 @@ func (r *rejections) retry() bool {
 
 // credentialRejected reports whether err is an authentication failure from a QueueBox server.
 func credentialRejected(err error) bool {
-	e, ok := compat.AsType[*Error](err)
+	e, ok := errors.AsType[*Error](err)
 	return ok && e.Reason == ReasonUnauthenticated
 }

@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/grpc/connectivity"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -175,7 +174,7 @@ func (c *Client) declareInBackground(queue string, s *QueueSettings) {
 	}
 	ctx, cancel := context.WithCancel(c.lifetime)
 	c.declarations[queue] = declaration{declared: append(previous.declared, s), cancel: cancel, done: ctx.Done()}
-	compat.Go(&c.tasks, func() {
+	c.tasks.Go(func() {
 		defer cancel()
 		err := c.declarePersistently(ctx, queue, s, true, func(err error) {
 			c.logger.DebugContext(ctx, "queue declaration failed; retrying", "queue", queue, "error", err)
@@ -196,7 +195,7 @@ const declarationGrace = 2 * time.Second
 func (c *Client) awaitDeclarations() {
 	ctx, cancel := context.WithTimeout(c.lifetime, declarationGrace)
 	defer cancel()
-	compat.Go(&c.tasks, func() {
+	c.tasks.Go(func() {
 		defer cancel()
 		for _, d := range c.declarations {
 			<-d.done

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/private"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -136,7 +135,7 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	remaining := time.Duration(m.GetLeaseRemainingMs()) * time.Millisecond
 	h := &Handle{
 		message:   newMessage(r.queue, m.GetMessage()),
-		token:     compat.New(m.GetClaimToken()),
+		token:     new(m.GetClaimToken()),
 		renewer:   r,
 		lease:     max(remaining, wanted),
 		deadline:  asked.Add(remaining),
@@ -144,7 +143,7 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	}
 	h.confirmBy = received.Add(h.lease)
 
-	h.messageCopy = compat.New(*h.message)
+	h.messageCopy = new(*h.message)
 	// Metadata carries the message's trace context. Clone the map so that the application cannot
 	// modify h.message.Metadata through messageCopy.
 	h.messageCopy.Metadata = maps.Clone(h.message.Metadata)

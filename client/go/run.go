@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/isolation"
 	"github.com/queuebox/queuebox/client/go/internal/stuck"
 )
@@ -107,7 +106,7 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 
 	var err error
 	var polling sync.WaitGroup
-	compat.Go(&polling, func() {
+	polling.Go(func() {
 		if err = r.declare(ctx); err == nil {
 			err = r.poll(ctx)
 		}
@@ -154,7 +153,7 @@ func (r *run) startJobs(ctx context.Context, handles []*Handle) {
 			r.mu.Unlock()
 		}
 
-		compat.Go(&r.tasks, func() {
+		r.tasks.Go(func() {
 			defer r.endJob(j)
 			switch {
 			case refused:
@@ -433,7 +432,7 @@ func (r *run) stop(at time.Time) error {
 	r.mu.Lock()
 	left := len(r.handlerCancels)
 	for h := range r.handlerCancels {
-		compat.Go(&releases, func() { r.release(h, 0) })
+		releases.Go(func() { r.release(h, 0) })
 	}
 	r.mu.Unlock()
 	// A release that begins after the stop timeout ignores settleCtx, and can outlast it.

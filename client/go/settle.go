@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -103,7 +102,7 @@ func (h *Handle) retry(ctx context.Context, reasonCode, text string, delay time.
 		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, ReasonCode: reasonCode, Error: errtext.OfFailure(text),
 	}
 	if delay != 0 {
-		req.DelayMs = compat.New(max(milliseconds(delay), 0))
+		req.DelayMs = new(max(milliseconds(delay), 0))
 	}
 	return h.settle(ctx, "retry", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Retry{Retry: req}})
 }
@@ -191,7 +190,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 
 		cause := result.err
 		var d time.Duration
-		if e, ok := compat.AsType[*Error](result.err); ok && result.sent {
+		if e, ok := errors.AsType[*Error](result.err); ok && result.sent {
 			// In three cases, nothing was written and a retry may succeed:
 			//   - The server is overloaded.
 			//   - The server rejected the credential, which may be renewed within credentialGrace.
@@ -244,7 +243,7 @@ func hasEnded(ctx context.Context) bool {
 // abortSettle cleans up after a settlement that is known not to have been committed, and returns
 // err. It resumes lease renewal only if the claim can still be expected to be settled.
 func (h *Handle) abortSettle(ctx context.Context, err error) error {
-	lost, ok := compat.AsType[*Error](err)
+	lost, ok := errors.AsType[*Error](err)
 	switch {
 	case errors.Is(err, ErrClosed):
 		h.finish(ErrClosed)

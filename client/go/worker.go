@@ -9,8 +9,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // Worker claims messages from one or more queues and runs a handler for each. Register handlers with
@@ -91,7 +89,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	errs := make([]error, len(runs))
 	var wg sync.WaitGroup
 	for i, r := range runs {
-		compat.Go(&wg, func() {
+		wg.Go(func() {
 			errs[i] = r.consume(ctx, func(err error) {
 				stop()
 				if err != nil {

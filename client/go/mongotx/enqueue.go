@@ -16,7 +16,6 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/internal/clienttx"
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // Option configures [Enqueue].
@@ -57,7 +56,7 @@ func Wrap(db *mongo.Database) queuebox.Tx {
 }
 
 func durable() *writeconcern.WriteConcern {
-	return &writeconcern.WriteConcern{W: "majority", Journal: compat.New(true)}
+	return &writeconcern.WriteConcern{W: "majority", Journal: new(true)}
 }
 
 type outbox struct{ collection *mongo.Collection }

@@ -12,6 +12,7 @@ package otelqueuebox
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 
@@ -22,7 +23,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // maxTraceState is the number of tracestate bytes that https://www.w3.org/TR/trace-context/ asks
@@ -99,7 +99,7 @@ func (t tracer) start(ctx context.Context, operation, queue string, options ...t
 
 // errorType classifies err without using its text, which may quote a payload.
 func errorType(err error) string {
-	if e, ok := compat.AsType[*queuebox.Error](err); ok && e.Reason != "" {
+	if e, ok := errors.AsType[*queuebox.Error](err); ok && e.Reason != "" {
 		return string(e.Reason)
 	}
 	return fmt.Sprintf("%T", err)

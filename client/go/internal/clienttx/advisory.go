@@ -10,7 +10,6 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/private"
 )
 
@@ -235,7 +234,7 @@ func watch(ctx context.Context, ping, handler func(context.Context) error) (err 
 	watching, stop := context.WithCancel(detached)
 	var pings sync.WaitGroup
 	var lost error
-	compat.Go(&pings, func() {
+	pings.Go(func() {
 		for lost == nil && sleep(watching, pingInterval) {
 			limited, release := context.WithTimeout(detached, cleanupTimeout)
 			if err := ping(limited); err != nil {

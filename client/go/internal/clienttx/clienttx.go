@@ -12,7 +12,6 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // maxAttempts is the maximum number of times that Settle runs a transaction. Settle reruns it after
@@ -107,7 +106,7 @@ func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
 			}
 		}
 
-		if _, unknown := compat.AsType[*unknownError](err); unknown {
+		if _, unknown := errors.AsType[*unknownError](err); unknown {
 			r.commitErr = err
 		}
 		retry := r.commitErr != nil || retryable(err)

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // sqlState returns the SQLSTATE of a pgx or lib/pq error, or "".
@@ -18,7 +17,7 @@ func sqlState(err error) string {
 		error
 		SQLState() string
 	}
-	if e, ok := compat.AsType[stated](err); ok {
+	if e, ok := errors.AsType[stated](err); ok {
 		return e.SQLState()
 	}
 	return ""
@@ -30,7 +29,7 @@ func sqliteCode(err error) int {
 		error
 		Code() int
 	}
-	if e, ok := compat.AsType[coded](err); ok {
+	if e, ok := errors.AsType[coded](err); ok {
 		return e.Code() & 0xff
 	}
 	return 0
@@ -42,7 +41,7 @@ func mssqlNumber(err error) int32 {
 		error
 		SQLErrorNumber() int32
 	}
-	if e, ok := compat.AsType[numbered](err); ok {
+	if e, ok := errors.AsType[numbered](err); ok {
 		return e.SQLErrorNumber()
 	}
 	return 0

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/decision"
 	"github.com/queuebox/queuebox/client/go/internal/private"
 	"github.com/queuebox/queuebox/client/go/internal/stuck"
@@ -189,7 +188,7 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 
 	var handlers sync.WaitGroup
 	for range w.Config.Concurrency {
-		compat.Go(&handlers, func() {
+		handlers.Go(func() {
 			for ctx.Err() == nil {
 				again, err := w.takeAndHandle(running, database, min(w.Config.HandlerTimeout, maxLease)+leaseMargin)
 				delay := pollInterval

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
@@ -107,17 +106,17 @@ func For(err error) Decision {
 		return Decision{Action: Complete}
 	}
 	d := Decision{Action: Retry, Text: errtext.Describe(err), Err: err}
-	if _, ok := compat.AsType[*DecodeError](err); ok {
+	if _, ok := errors.AsType[*DecodeError](err); ok {
 		d.Code = CodeDecodeError
 	}
-	if reject, ok := compat.AsType[*RejectError](err); ok {
+	if reject, ok := errors.AsType[*RejectError](err); ok {
 		d.Action = DeadLetter
 		d.Code = reject.Code
-	} else if retry, ok := compat.AsType[*RetryAfterError](err); ok {
+	} else if retry, ok := errors.AsType[*RetryAfterError](err); ok {
 		d.Delay = retry.Delay
-	} else if snooze, ok := compat.AsType[*SnoozeError](err); ok {
+	} else if snooze, ok := errors.AsType[*SnoozeError](err); ok {
 		d = Decision{Action: Release, Delay: max(snooze.Delay, minSnooze)}
-	} else if unhandled, ok := compat.AsType[*UnhandledError](err); ok {
+	} else if unhandled, ok := errors.AsType[*UnhandledError](err); ok {
 		d = Decision{Action: Release, Text: unhandled.Error(), Unhandled: true}
 	} else {
 		d.PlainError = true
@@ -128,10 +127,10 @@ func For(err error) Decision {
 // ForRetry interprets the cause of an explicit retry, which can set only its delay and reason code.
 func ForRetry(cause error) Decision {
 	d := Decision{Action: Retry, Text: errtext.Describe(cause)}
-	if _, ok := compat.AsType[*DecodeError](cause); ok {
+	if _, ok := errors.AsType[*DecodeError](cause); ok {
 		d.Code = CodeDecodeError
 	}
-	if retry, ok := compat.AsType[*RetryAfterError](cause); ok {
+	if retry, ok := errors.AsType[*RetryAfterError](cause); ok {
 		d.Delay = retry.Delay
 	}
 	return d
