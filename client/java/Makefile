@@ -18,11 +18,12 @@ format:
 	$(MVN) spotless:apply
 
 # Requires QUEUEBOX_TEST_SERVER_BIN. The JDBC tests also require QUEUEBOX_TEST_POSTGRES and
-# QUEUEBOX_TEST_MYSQL. The second run compiles nothing: like an application, it uses the classes
-# that were built against the oldest dependencies with the newest ones. The Spring Boot
+# QUEUEBOX_TEST_MYSQL. A run with a profile compiles nothing: like an application, it uses the
+# classes that were built against the declared dependencies with other versions. The Spring Boot
 # starter is linted and tested last, because it takes the SDK from the local Maven repository.
 test:
 	$(MVN) -DargLine="$(JVM)" install
+	$(MVN) -DargLine="$(JVM)" -Poldest surefire:test
 	$(MVN) -DargLine="$(JVM)" -Pnewest surefire:test
 	$(SPRING) -DargLine="$(JVM)" test
 	$(SPRING) -DargLine="$(JVM)" -Pnewest surefire:test

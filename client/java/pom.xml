@@ -28,13 +28,15 @@
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <!-- The oldest supported versions. The profile "newest" tests the same classes with others. -->
-    <grpc.version>1.68.1</grpc.version>
+    <!-- Maven installs these versions. The profiles "oldest" and "newest" test the same classes with others. -->
+    <grpc.version>1.85.1</grpc.version>
     <protobuf.version>3.25.5</protobuf.version>
-    <jackson.version>2.15.4</jackson.version>
+    <jackson.version>2.21.9</jackson.version>
     <opentelemetry.version>1.31.0</opentelemetry.version>
     <slf4j.version>2.0.16</slf4j.version>
 
+    <!-- The stubs of later generators need a class that the oldest supported gRPC lacks. -->
+    <grpc-generator.version>1.68.1</grpc-generator.version>
     <google-java-format.version>1.28.0</google-java-format.version>
   </properties>
 
@@ -166,7 +168,7 @@
             <binaryMavenPlugin>
               <groupId>io.grpc</groupId>
               <artifactId>protoc-gen-grpc-java</artifactId>
-              <version>${grpc.version}</version>
+              <version>${grpc-generator.version}</version>
               <options>@generated=omit</options>
             </binaryMavenPlugin>
           </binaryMavenPlugins>
@@ -234,6 +236,14 @@
   </build>
 
   <profiles>
+    <!-- The oldest versions that an application's framework may select. -->
+    <profile>
+      <id>oldest</id>
+      <properties>
+        <grpc.version>1.68.1</grpc.version>
+        <jackson.version>2.15.4</jackson.version>
+      </properties>
+    </profile>
     <profile>
       <id>newest</id>
       <properties>
