@@ -39,9 +39,10 @@ LINT := .tools/bin/golangci-lint
 LINTER := '$(or $(GOLANGCI_LINT),$(CURDIR)/$(LINT))'
 SITE := .tools/site
 BENCHSTAT := .tools/bin/benchstat
+GOVULNCHECK := .tools/bin/govulncheck
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release demo demo-console demo-polyglot demo-relay demo-tenants fuzz check generate docs lint linter fmt tools clean
+.PHONY: help build install release demo demo-console demo-polyglot demo-relay demo-tenants fuzz check vulncheck generate docs lint linter fmt tools clean
 .PHONY: test test-all torture suites smoke-sqlserver $(RUNNER)
 .PHONY: bench bench-peers bench-steady bench-shapes bench-backlog bench-shards
 
@@ -113,6 +114,11 @@ check: linter ## Check generated files, compatibility and lint.
 	@scripts/step 'go mod tidy' $(EACH) $(GO) mod tidy -diff
 	@scripts/step 'import rules and documentation' scripts/test sqlite -short ./test/deps ./test/docs
 	@scripts/step 'golangci-lint' $(EACH) $(LINTER) run ./...
+
+# The tool is built each time, because it cannot read the code of a later Go than the one that built it.
+vulncheck: ## Look for known vulnerabilities. Needs the network.
+	$(GO) build -modfile=tools.mod -o $(GOVULNCHECK) golang.org/x/vuln/cmd/govulncheck
+	@scripts/vulncheck $(GOVULNCHECK)
 
 generate: ## Regenerate the stubs, reference pages and OpenAPI.
 	scripts/buf generate

@@ -22,7 +22,7 @@ func requireQuiet(t *testing.T, program string, args ...string) {
 // The linters that actionlint can call are disabled, so that the result does not depend on which
 // of them are installed.
 func TestLint_WorkflowPassesActionlint(t *testing.T) {
-	requireQuiet(t, "actionlint", "-shellcheck=", "-pyflakes=", ".github/workflows/ci.yml")
+	requireQuiet(t, "actionlint", "-shellcheck=", "-pyflakes=", ".github/workflows/ci.yml", ".github/workflows/vulncheck.yml")
 }
 
 // Each profile must be valid on its own: a service cannot depend on one that its profile omits.
