@@ -1,7 +1,7 @@
 """Declares a producer's queue settings in the background.
 
 It does not use the client's thread or channel, after which a process cannot fork. Each try has
-its own channel, and a fork waits until that is closed.
+its own channel, and a fork waits until that is closed and gRPC has had time to shut down.
 """
 
 import atexit
@@ -9,6 +9,7 @@ import os
 import threading
 from collections import deque
 from copy import copy
+from time import monotonic, sleep
 from weakref import WeakSet
 
 import grpc
@@ -24,11 +25,13 @@ from .v1.producer_service_pb2_grpc import ProducerServiceStub
 # Durations in seconds.
 _CLOSE_TIMEOUT = 2
 _FORK_TIMEOUT = 1
+_GRPC_SHUTDOWN_TIME = 0.25
 _MAX_BACKOFF = 5
 
 _declarers: WeakSet["Declarer"] = WeakSet()
 _channels: set[grpc.Channel] = set()
 _channel_open = threading.Lock()
+_can_fork_at = 0.0
 
 
 class Declarer:
@@ -100,6 +103,7 @@ class Declarer:
         return True
 
     def _send(self, request: DeclareQueueRequest) -> DeclareQueueResponse:
+        global _can_fork_at
         transport = self._transport
         headers = transport.fetch_headers()
         with _channel_open, self._open() as channel:
@@ -114,6 +118,7 @@ class Declarer:
                 raise QueueBoxError(str(error), Code.CANCELLED) from None
             finally:
                 _channels.remove(channel)
+                _can_fork_at = monotonic() + _GRPC_SHUTDOWN_TIME
 
     def _open(self) -> grpc.Channel:
         # Reload a copy, because the transport must still notice that the TLS files have changed.
@@ -141,6 +146,10 @@ def _before_fork() -> None:
     while not _channel_open.acquire(timeout=_FORK_TIMEOUT):
         for channel in _channels.copy():
             channel.close()
+
+    # After its last channel has closed, gRPC shuts down on its own threads, and does not report the
+    # end. A fork during that can deadlock either process.
+    sleep(max(_can_fork_at - monotonic(), 0))
 
 
 def _after_fork_in_child() -> None:
