@@ -200,11 +200,11 @@ func listFilters(t *testing.T, e *env) {
 			newest(pending, completed, leased),
 		},
 		"an error group": {
-			storage.ListMessagesParams{ErrorGroup: storage.ErrorGroup{Reason: storage.DeadReasonRejected, Code: "MALFORMED", Pattern: "…% of … is …"}.ID()},
+			storage.ListMessagesParams{ErrorGroup: storage.ErrorGroup{Reason: storage.DeadReasonRejected, Code: "MALFORMED", Pattern: "… of … is …"}.ID()},
 			newest(rejected),
 		},
 		"a group without a code": {
-			storage.ListMessagesParams{ErrorGroup: storage.ErrorGroup{Reason: storage.DeadReasonRejected, Pattern: "…% of … is …"}.ID()},
+			storage.ListMessagesParams{ErrorGroup: storage.ErrorGroup{Reason: storage.DeadReasonRejected, Pattern: "… of … is …"}.ID()},
 			newest(),
 		},
 		"combined filters": {
