@@ -40,7 +40,7 @@ type keyMutant struct {
 	name string
 	// path is relative to storage/internal. Each file has at most one mutant.
 	path, from, to string
-	// report is how the model names the broken rule.
+	// report is a regular expression for the model's names of the rules that the bug breaks.
 	report string
 }
 
@@ -54,11 +54,12 @@ func TestKeyMutants_Torture(t *testing.T) {
 		to:     "if !MUTATED { member.outcome.Dead-- }",
 		report: "counts do not add up",
 	}, {
+		// The group counts too few admitted members, so it admits too many, and a pause misses some.
 		name:   "member without a slot frees one",
 		path:   "core/admit.go",
 		from:   "if freed {",
 		to:     "if freed || MUTATED {",
-		report: "limit exceeded",
+		report: "limit exceeded|delivered while its group was paused",
 	}, {
 		name:   "dead version is not replaced",
 		path:   "sqlengine/replace.go",
@@ -81,7 +82,7 @@ func TestKeyMutants_Torture(t *testing.T) {
 		t.Run(m.name, func(t *testing.T) {
 			// A run has a time limit, within which a slow machine may not reach the bug.
 			out := fencetest.RequireKilled(t, m.name, binary, model, "-test.count=20", "-test.failfast", "-rapid.nofailfile", "-rapid.shrinktime=1ms")
-			require.Contains(t, out, m.report)
+			require.Regexp(t, m.report, out)
 		})
 	}
 }
