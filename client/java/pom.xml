@@ -28,7 +28,7 @@
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <!-- Maven installs these versions. The profiles "oldest" and "newest" test the same classes with others. -->
+    <!-- The SDK declares these versions. The profiles "oldest" and "newest" test the same classes with others. -->
     <grpc.version>1.85.1</grpc.version>
     <protobuf.version>3.25.5</protobuf.version>
     <jackson.version>2.21.9</jackson.version>
