@@ -153,5 +153,5 @@ func (g *securedGuide) workUntilDead(ids ...string) {
 	}
 
 	require.NoError(g.t, cmd.Cancel())
-	<-exited
+	g.t.Logf("the worker was stopped: %v", <-exited)
 }
